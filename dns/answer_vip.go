@@ -183,9 +183,9 @@ func (t *Table) findOrTasks(name []byte) (f lookupResult, tasks bool) {
 }
 
 // asTasks converts the result for NAME to one for tasks.NAME.
-func (f lookupResult) asTasks() lookupResult {
-	if f.zoneOffset != unknownZone && !f.isShort {
-		f.zoneOffset += len(tasksLabel)
+func (r lookupResult) asTasks() lookupResult {
+	if r.zoneOffset != unknownZone && !r.isShort {
+		r.zoneOffset += len(tasksLabel)
 	}
-	return f
+	return r
 }

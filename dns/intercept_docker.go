@@ -26,12 +26,12 @@ type dockerResolver struct {
 
 // exchange sends a query in wire format to Docker's resolver, over the transport that the client has used, and returns
 // the reply. It gives up when ctx is cancelled.
-func (e *dockerResolver) exchange(ctx context.Context, packet []byte, udp bool) ([]byte, error) {
+func (r *dockerResolver) exchange(ctx context.Context, packet []byte, udp bool) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
 
 	if !udp {
-		conn, err := e.dial(ctx, "tcp")
+		conn, err := r.dial(ctx, "tcp")
 		if err != nil {
 			return nil, err
 		}
@@ -41,24 +41,24 @@ func (e *dockerResolver) exchange(ctx context.Context, packet []byte, udp bool) 
 	}
 
 	// Opening a socket requires entering the container's network namespace, so UDP sockets are reused.
-	if conn := e.takeIdle(); conn != nil {
-		reply, err := e.exchangeUDP(ctx, conn, packet)
+	if conn := r.takeIdle(); conn != nil {
+		reply, err := r.exchangeUDP(ctx, conn, packet)
 		// After Docker restarts, conntrack still directs an old socket to the resolver's previous port.
 		if !errors.Is(err, syscall.ECONNREFUSED) {
 			return reply, err
 		}
 	}
 
-	conn, err := e.dial(ctx, "udp")
+	conn, err := r.dial(ctx, "udp")
 	if err != nil {
 		return nil, err
 	}
-	return e.exchangeUDP(ctx, conn, packet)
+	return r.exchangeUDP(ctx, conn, packet)
 }
 
 // exchangeUDP sends a query on an unshared socket. It keeps the socket for reuse only after receiving the
 // reply, so that no late reply can arrive on it.
-func (e *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet []byte) ([]byte, error) {
+func (r *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet []byte) ([]byte, error) {
 	stop := interruptOnCancel(ctx, conn)
 	reply := make([]byte, udpBufferSize)
 	_, err := conn.Write(packet)
@@ -73,7 +73,7 @@ func (e *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet 
 
 		// If ctx has just been cancelled, the socket gets a deadline in the past, and cannot be reused.
 		if usable := stop(); usable {
-			e.keepIdle(conn)
+			r.keepIdle(conn)
 		} else {
 			conn.Close()
 		}
@@ -85,31 +85,31 @@ func (e *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet 
 	return nil, err
 }
 
-func (e *dockerResolver) takeIdle() net.Conn {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	last := len(e.idleConns) - 1
+func (r *dockerResolver) takeIdle() net.Conn {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := len(r.idleConns) - 1
 	if last < 0 {
 		return nil
 	}
-	conn := e.idleConns[last]
-	e.idleConns = e.idleConns[:last]
+	conn := r.idleConns[last]
+	r.idleConns = r.idleConns[:last]
 	return conn
 }
 
-func (e *dockerResolver) keepIdle(conn net.Conn) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if len(e.idleConns) < maxIdleSockets {
-		e.idleConns = append(e.idleConns, conn)
+func (r *dockerResolver) keepIdle(conn net.Conn) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.idleConns) < maxIdleSockets {
+		r.idleConns = append(r.idleConns, conn)
 	} else {
 		conn.Close()
 	}
 }
 
 // close closes the idle sockets. No query may be in progress.
-func (e *dockerResolver) close() {
-	for conn := e.takeIdle(); conn != nil; conn = e.takeIdle() {
+func (r *dockerResolver) close() {
+	for conn := r.takeIdle(); conn != nil; conn = r.takeIdle() {
 		conn.Close()
 	}
 }

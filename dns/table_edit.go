@@ -204,28 +204,28 @@ func (e *Edit) countInAncestors(name string, host uint16, delta int) {
 
 // add adjusts one host's count by delta, in time proportional to the number of hosts counted. It returns the counts to
 // use from now on: a copy unless they belong to this edit already, or nil if none is left. b may be nil.
-func (b *descendantCounts) add(host uint16, delta int, token *editToken) *descendantCounts {
+func (c *descendantCounts) add(host uint16, delta int, token *editToken) *descendantCounts {
 	switch {
-	case b == nil:
-		b = &descendantCounts{editedBy: token}
-	case b.editedBy != token:
-		b = &descendantCounts{hosts: append(make([]hostDescendants, 0, len(b.hosts)+1), b.hosts...), editedBy: token}
+	case c == nil:
+		c = &descendantCounts{editedBy: token}
+	case c.editedBy != token:
+		c = &descendantCounts{hosts: append(make([]hostDescendants, 0, len(c.hosts)+1), c.hosts...), editedBy: token}
 	}
 
-	i := slices.IndexFunc(b.hosts, func(h hostDescendants) bool { return h.host == host })
+	i := slices.IndexFunc(c.hosts, func(h hostDescendants) bool { return h.host == host })
 	if i < 0 {
-		i = len(b.hosts)
-		b.hosts = append(b.hosts, hostDescendants{host: host})
+		i = len(c.hosts)
+		c.hosts = append(c.hosts, hostDescendants{host: host})
 	}
 
-	b.hosts[i].nameCount += delta
-	if b.hosts[i].nameCount == 0 {
-		b.hosts = slices.Delete(b.hosts, i, i+1)
+	c.hosts[i].nameCount += delta
+	if c.hosts[i].nameCount == 0 {
+		c.hosts = slices.Delete(c.hosts, i, i+1)
 	}
-	if len(b.hosts) == 0 {
+	if len(c.hosts) == 0 {
 		return nil
 	}
-	return b
+	return c
 }
 
 func hasEntryOfHost(es []entry, host uint16) bool {

@@ -177,36 +177,36 @@ func readMessage(r io.Reader, b []byte) ([]byte, error) {
 }
 
 // takeTurn waits for the connection's turn among those of its client. writeAndEndTurn must follow.
-func (w *tcpConn) takeTurn() {
-	w.mu.Lock()
-	w.client.turn.Lock()
+func (c *tcpConn) takeTurn() {
+	c.mu.Lock()
+	c.client.turn.Lock()
 }
 
 // writeAndEndTurn sends a reply, if there is one, and releases the two locks that takeTurn has taken: w.mu, which keeps
 // the replies on this connection from interleaving, and the turn, which lets only one of a client's connections work at
 // a time. If the write fails or exceeds w.writeTimeout, it closes the connection, because a partial message would break
 // the framing.
-func (w *tcpConn) writeAndEndTurn(reply []byte) {
-	defer w.mu.Unlock()
+func (c *tcpConn) writeAndEndTurn(reply []byte) {
+	defer c.mu.Unlock()
 	if reply == nil {
-		w.client.turn.Unlock()
+		c.client.turn.Unlock()
 		return
 	}
 
 	// Over TCP, a message is preceded by its length.
-	w.framed = append(binary.BigEndian.AppendUint16(w.framed[:0], uint16(len(reply))), reply...)
+	c.framed = append(binary.BigEndian.AppendUint16(c.framed[:0], uint16(len(reply))), reply...)
 	now := time.Now()
-	w.conn.SetWriteDeadline(now.Add(min(turnWriteTimeout, w.writeTimeout)))
-	n, err := w.conn.Write(w.framed)
-	w.client.turn.Unlock()
+	c.conn.SetWriteDeadline(now.Add(min(turnWriteTimeout, c.writeTimeout)))
+	n, err := c.conn.Write(c.framed)
+	c.client.turn.Unlock()
 
 	// A client that is slow to read must not hold up its other connections, so the rest is written without the turn.
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		w.conn.SetWriteDeadline(now.Add(w.writeTimeout))
-		_, err = w.conn.Write(w.framed[n:])
+		c.conn.SetWriteDeadline(now.Add(c.writeTimeout))
+		_, err = c.conn.Write(c.framed[n:])
 	}
 	if err != nil {
-		w.cancel()
-		w.conn.Close()
+		c.cancel()
+		c.conn.Close()
 	}
 }

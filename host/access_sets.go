@@ -56,13 +56,13 @@ func flowIn(set string) nft.Match {
 }
 
 // Sources returns the fewest prefixes that cover the rule's sources.
-func (g AllowRule) Sources() []netip.Prefix {
-	return prefixes.Between(g.FirstSource.Addr(), g.LastSource.Addr())
+func (r AllowRule) Sources() []netip.Prefix {
+	return prefixes.Between(r.FirstSource.Addr(), r.LastSource.Addr())
 }
 
 // isExact reports whether an allow rule fits a hash set.
-func (g AllowRule) isExact() bool {
-	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
+func (r AllowRule) isExact() bool {
+	return r.FirstSource == r.LastSource && (r.Proto == 0 || r.FirstPort == r.LastPort)
 }
 
 // rangeSet describes the interval set for the sources of one prefix length.
@@ -255,14 +255,14 @@ func (a Access) acceptAllowed() []nft.Rule {
 }
 
 // keyRange returns the lowest and highest key that g covers for a range of sources. Each field is padded to 4 bytes.
-func (g AllowRule) keyRange(firstSource, lastSource []byte) (low, high []byte) {
+func (r AllowRule) keyRange(firstSource, lastSource []byte) (low, high []byte) {
 	key := func(source []byte, proto uint8, port uint16) []byte {
-		return slices.Concat(source, g.To[:], []byte{proto, 0, 0, 0, byte(port >> 8), byte(port), 0, 0})
+		return slices.Concat(source, r.To[:], []byte{proto, 0, 0, 0, byte(port >> 8), byte(port), 0, 0})
 	}
-	if g.Proto == 0 {
+	if r.Proto == 0 {
 		return key(firstSource, 0, 0), key(lastSource, math.MaxUint8, math.MaxUint16)
 	}
-	return key(firstSource, g.Proto, g.FirstPort), key(lastSource, g.Proto, g.LastPort)
+	return key(firstSource, r.Proto, r.FirstPort), key(lastSource, r.Proto, r.LastPort)
 }
 
 // allowRulesIn decodes the allow rules in one set that was read from the kernel, and so is the inverse of allowSets. It

@@ -20,8 +20,8 @@ var discoveryGroups = []netip.Prefix{
 
 // discoveryRoutes returns the routes for InterfaceConfig.LANDiscovery. Other groups stay in the mesh, because a cluster
 // may rely on that, and on its encryption.
-func (p InterfaceConfig) discoveryRoutes(ns *netns.Sandbox) (routes []route, err error) {
-	if !p.Multicast || !p.LANDiscovery {
+func (c InterfaceConfig) discoveryRoutes(ns *netns.Sandbox) (routes []route, err error) {
+	if !c.Multicast || !c.LANDiscovery {
 		return nil, nil
 	}
 	dev, err := lanInterface(ns)

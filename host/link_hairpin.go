@@ -19,16 +19,16 @@ type hairpins struct {
 
 // changeFrom updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that do not
 // exist yet.
-func (p *hairpins) changeFrom(have map[string]bool, c Config) error {
-	p.wantedPorts = c.hairpinPorts()
+func (h *hairpins) changeFrom(have map[string]bool, c Config) error {
+	h.wantedPorts = c.hairpinPorts()
 
 	var errs []error
 	for name := range have {
-		if !p.wantedPorts[name] {
+		if !h.wantedPorts[name] {
 			errs = append(errs, setHairpin(name, false))
 		}
 	}
-	for name := range p.wantedPorts {
+	for name := range h.wantedPorts {
 		if !have[name] {
 			errs = append(errs, setHairpin(name, true))
 		}
@@ -37,8 +37,8 @@ func (p *hairpins) changeFrom(have map[string]bool, c Config) error {
 }
 
 // set reads the hairpin modes of the containers' ports from the kernel, and makes them match c.
-func (p *hairpins) set(c Config) error {
-	if p.wantedPorts != nil && len(p.wantedPorts) == 0 && !c.mayTranslate() {
+func (h *hairpins) set(c Config) error {
+	if h.wantedPorts != nil && len(h.wantedPorts) == 0 && !c.mayTranslate() {
 		return nil // no port had the mode, and none needs it now
 	}
 
@@ -54,12 +54,12 @@ func (p *hairpins) set(c Config) error {
 			have[a.Name] = true
 		}
 	}
-	return p.changeFrom(have, c)
+	return h.changeFrom(have, c)
 }
 
 // enableIfWanted enables hairpin mode on a port that has just been added to the bridge, if Apply has asked for it.
-func (p *hairpins) enableIfWanted(name string) error {
-	if !p.wantedPorts[name] {
+func (h *hairpins) enableIfWanted(name string) error {
+	if !h.wantedPorts[name] {
 		return nil
 	}
 	return setHairpin(name, true)

@@ -21,11 +21,11 @@ type proposalSubject struct {
 	deadHost HostID // of OpTake
 }
 
-func (v Proposal) subject() proposalSubject {
-	if v.Op == OpTake {
-		return proposalSubject{v.Op, v.Hosts[0]}
+func (p Proposal) subject() proposalSubject {
+	if p.Op == OpTake {
+		return proposalSubject{p.Op, p.Hosts[0]}
 	}
-	return proposalSubject{op: v.Op}
+	return proposalSubject{op: p.Op}
 }
 
 // nextProposal returns the value for this host's next ballot, and the round in which it last proposed that subject in

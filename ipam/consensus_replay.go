@@ -27,8 +27,8 @@ type instanceResult struct {
 }
 
 // isDecidingVote reports whether a vote is one of those that decided the instance.
-func (s instanceResult) isDecidingVote(v Vote) bool {
-	return v.Accepted == s.ballot && v.Value.equal(s.value)
+func (r instanceResult) isDecidingVote(v Vote) bool {
+	return v.Accepted == r.ballot && v.Value.equal(r.value)
 }
 
 // replayDecisions works out what the voters have decided so far: who votes, the base and the decided takeovers.

@@ -36,7 +36,7 @@ type Proposal struct {
 	Digest Digest // of OpBase
 }
 
-func (v Proposal) equal(o Proposal) bool { return v.compare(o) == 0 }
+func (p Proposal) equal(o Proposal) bool { return p.compare(o) == 0 }
 
 // Vote is one voter's complete state in one instance, so its latest vote supersedes earlier ones. Votes serve as
 // the Paxos messages: promising one's own ballot is Prepare, accepting at one's own ballot is Propose, and other
@@ -69,9 +69,9 @@ type election struct {
 
 func (e *election) quorum() int { return len(e.voters)/2 + 1 }
 
-func (v Proposal) compare(o Proposal) int {
-	return cmp.Or(cmp.Compare(v.Op, o.Op),
-		slices.CompareFunc(v.Hosts, o.Hosts, HostID.Compare), bytes.Compare(v.Digest[:], o.Digest[:]))
+func (p Proposal) compare(o Proposal) int {
+	return cmp.Or(cmp.Compare(p.Op, o.Op),
+		slices.CompareFunc(p.Hosts, o.Hosts, HostID.Compare), bytes.Compare(p.Digest[:], o.Digest[:]))
 }
 
 // acceptance is a value that was accepted, and the ballot.

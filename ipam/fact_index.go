@@ -51,40 +51,40 @@ func indexFacts(cfg LedgerConfig, facts []Fact) (index *factIndex, offeredGrants
 }
 
 // add files a fact other than a grant.
-func (x *factIndex) add(fact Fact) {
+func (i *factIndex) add(fact Fact) {
 	switch fact.Kind {
 	case FactAccept:
-		x.hasAcceptFact[fact.Grant] = true
+		i.hasAcceptFact[fact.Grant] = true
 	case FactInit:
 		// Only the bootstrap host says how many hosts share the range at first, and whether it names them.
-		if fact.By == x.creator {
-			x.seedCount, x.seedsNamed = max(x.seedCount, int(fact.SeedCount)), x.seedsNamed || fact.Named
+		if fact.By == i.creator {
+			i.seedCount, i.seedsNamed = max(i.seedCount, int(fact.SeedCount)), i.seedsNamed || fact.Named
 		}
 	case FactCandidacy:
 		// A host raises its count each time it offers to vote or withdraws, so the highest count is its latest word.
-		x.candidacyCounts[fact.By] = max(x.candidacyCounts[fact.By], fact.Serial)
+		i.candidacyCounts[fact.By] = max(i.candidacyCounts[fact.By], fact.Serial)
 	case FactVote:
-		if x.votes[fact.Vote.Instance] == nil {
-			x.votes[fact.Vote.Instance] = map[HostID][]Vote{}
+		if i.votes[fact.Vote.Instance] == nil {
+			i.votes[fact.Vote.Instance] = map[HostID][]Vote{}
 		}
-		x.votes[fact.Vote.Instance][fact.By] = append(x.votes[fact.Vote.Instance][fact.By], fact.Vote)
+		i.votes[fact.Vote.Instance][fact.By] = append(i.votes[fact.Vote.Instance][fact.By], fact.Vote)
 	case FactTakeoverConfirmed:
 		// A host confirms that it knows of the takeover whose ID is Serial. A forced takeover is confirmed
 		// individually, whereas confirming a decided one confirms all earlier decided ones.
 		if isForcedID(fact.Serial) {
-			x.progress.confirmedForced[confirmation{fact.By, fact.Host, fact.Serial}] = true
+			i.progress.confirmedForced[confirmation{fact.By, fact.Host, fact.Serial}] = true
 		} else {
-			x.progress.lastConfirmed[fact.By] = max(x.progress.lastConfirmed[fact.By], fact.Serial)
+			i.progress.lastConfirmed[fact.By] = max(i.progress.lastConfirmed[fact.By], fact.Serial)
 		}
 	case FactTakeoverCompleted:
 		// The new owner has accepted the dead host's space in the takeover whose ID is Serial.
-		x.progress.completed[completion{fact.By, fact.Serial}] = true
+		i.progress.completed[completion{fact.By, fact.Serial}] = true
 	case FactBase:
 		// A snapshot is stored in chunks, each with the digest of the whole. Each host's copy is kept separate.
 		k := baseCopyKey{fact.By, fact.Chunk.Of}
-		x.baseCopies[k] = append(x.baseCopies[k], fact.Chunk)
+		i.baseCopies[k] = append(i.baseCopies[k], fact.Chunk)
 	case FactForce:
 		// An operator has forced a takeover without a quorum, while this Paxos instance was undecided.
-		x.forceFacts[fact.Vote.Instance] = append(x.forceFacts[fact.Vote.Instance], fact)
+		i.forceFacts[fact.Vote.Instance] = append(i.forceFacts[fact.Vote.Instance], fact)
 	}
 }

@@ -11,10 +11,10 @@ type HostID [10]byte
 var ownerText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // String returns the 16-character text form of the peer ID.
-func (o HostID) String() string { return ownerText.EncodeToString(o[:]) }
+func (id HostID) String() string { return ownerText.EncodeToString(id[:]) }
 
 // IsZero reports whether o is the zero HostID.
-func (o HostID) IsZero() bool { return o == HostID{} }
+func (id HostID) IsZero() bool { return id == HostID{} }
 
 // Compare orders owners by their bytes, as peer IDs are ordered everywhere.
-func (o HostID) Compare(other HostID) int { return bytes.Compare(o[:], other[:]) }
+func (id HostID) Compare(other HostID) int { return bytes.Compare(id[:], other[:]) }

@@ -23,16 +23,16 @@ type chainHead struct {
 
 // afterGrant returns the head after g, which is unchanged unless g continues the chain. If the same donor has granted
 // the same version to another host, winner is that host.
-func (s chainHead) afterGrant(g Grant) (next chainHead, winner HostID) {
+func (h chainHead) afterGrant(g Grant) (next chainHead, winner HostID) {
 	// A takeover continues the chain whoever the owner is, because the dead host's last grants may be void.
-	takesOver := g.Takeover() && s.version > 0
+	takesOver := g.Takeover() && h.version > 0
 	switch {
-	case s.version < g.Version && (s.owner == g.From || takesOver):
+	case h.version < g.Version && (h.owner == g.From || takesOver):
 		return chainHead{version: g.Version, owner: g.To, from: g.From}, winner
-	case s.version == g.Version && s.from == g.From && s.owner != g.To:
-		return s, s.owner
+	case h.version == g.Version && h.from == g.From && h.owner != g.To:
+		return h, h.owner
 	}
-	return s, winner
+	return h, winner
 }
 
 // applyGrant replays the grant g on this node of the trie, which stands for the addresses of block. For each address,

@@ -25,7 +25,7 @@ type groupVote struct {
 }
 
 // encode is group 32 | able u8.
-func (s groupVote) encode() []byte { return append(s.groupHash[:], byte(bools.Int(s.canCreate))) }
+func (v groupVote) encode() []byte { return append(v.groupHash[:], byte(bools.Int(v.canCreate))) }
 
 // checkCanCreate decides once per start whether this host could create the mesh, so that all hosts of a group get the
 // same answer.

@@ -32,35 +32,35 @@ const lastingMark = 0x6c617374 // "last"
 func CheckpointNonce(random uint32) uint64 { return lastingMark<<32 | uint64(random) }
 
 // AllowsCheckpoints reports whether the mesh may use IPAM checkpoints, with which it outlives all its hosts.
-func (f Genesis) AllowsCheckpoints() bool { return f.Nonce>>32 == lastingMark }
+func (g Genesis) AllowsCheckpoints() bool { return g.Nonce>>32 == lastingMark }
 
 // IsZero reports whether the Genesis is not yet known.
-func (f Genesis) IsZero() bool { return f == Genesis{} }
+func (g Genesis) IsZero() bool { return g == Genesis{} }
 
 // Equal reports whether f and o identify the same mesh.
-func (f Genesis) Equal(o Genesis) bool { return f == o }
+func (g Genesis) Equal(o Genesis) bool { return g == o }
 
 // String returns "creator/nonce", 16 characters each, or "unknown".
-func (f Genesis) String() string {
-	if f.IsZero() {
+func (g Genesis) String() string {
+	if g.IsZero() {
 		return "unknown"
 	}
-	return fmt.Sprintf("%v/%016x", f.Creator, f.Nonce)
+	return fmt.Sprintf("%v/%016x", g.Creator, g.Nonce)
 }
 
 // MarshalBinary encodes f as version u8 = 1 | creator 10 | nonce 8 | range | subnet. A prefix is family u8 (4
 // or 6, or 0 with nothing following) | address | length u8. The zero value encodes as no bytes.
-func (f Genesis) MarshalBinary() ([]byte, error) {
-	if f.IsZero() {
+func (g Genesis) MarshalBinary() ([]byte, error) {
+	if g.IsZero() {
 		return nil, nil
 	}
-	if err := f.check(); err != nil {
+	if err := g.check(); err != nil {
 		return nil, fmt.Errorf("encode founding: %w", err)
 	}
 
-	b := append([]byte{genesisVersion}, f.Creator[:]...)
-	b = binary.BigEndian.AppendUint64(b, f.Nonce)
-	return wire.AppendPrefix(wire.AppendPrefix(b, f.Range), f.Subnet), nil
+	b := append([]byte{genesisVersion}, g.Creator[:]...)
+	b = binary.BigEndian.AppendUint64(b, g.Nonce)
+	return wire.AppendPrefix(wire.AppendPrefix(b, g.Range), g.Subnet), nil
 }
 
 // ParseGenesis decodes the output of MarshalBinary.
@@ -83,16 +83,16 @@ func ParseGenesis(b []byte) (Genesis, error) {
 	return f, nil
 }
 
-func (f Genesis) check() error {
+func (g Genesis) check() error {
 	switch {
-	case f.Creator.IsZero():
+	case g.Creator.IsZero():
 		return fmt.Errorf("no founder")
-	case f.Range.IsValid() && f.Range != canonical(f.Range):
-		return fmt.Errorf("range %v is not an aligned prefix", f.Range)
-	case f.Subnet.IsValid() && f.Subnet != canonical(f.Subnet):
-		return fmt.Errorf("default subnet %v is not an aligned prefix", f.Subnet)
-	case f.Subnet.IsValid() && !(f.Range.IsValid() && f.Range.Overlaps(f.Subnet)):
-		return fmt.Errorf("default subnet %v does not overlap the range %v", f.Subnet, f.Range)
+	case g.Range.IsValid() && g.Range != canonical(g.Range):
+		return fmt.Errorf("range %v is not an aligned prefix", g.Range)
+	case g.Subnet.IsValid() && g.Subnet != canonical(g.Subnet):
+		return fmt.Errorf("default subnet %v is not an aligned prefix", g.Subnet)
+	case g.Subnet.IsValid() && !(g.Range.IsValid() && g.Range.Overlaps(g.Subnet)):
+		return fmt.Errorf("default subnet %v does not overlap the range %v", g.Subnet, g.Range)
 	}
 	return nil
 }

@@ -32,51 +32,51 @@ type stream struct {
 	release     func()
 }
 
-func (c *stream) Read(b []byte) (int, error) {
-	if c.message == nil {
-		c.message = new(bytes.Buffer)
-		c.err = c.receiveMessage()
+func (s *stream) Read(b []byte) (int, error) {
+	if s.message == nil {
+		s.message = new(bytes.Buffer)
+		s.err = s.receiveMessage()
 	}
-	if c.err != nil {
-		return 0, c.err
+	if s.err != nil {
+		return 0, s.err
 	}
-	return c.message.Read(b)
+	return s.message.Read(b)
 }
 
 // receiveMessage reads and checks the message. The peer is not blamed for an interruption, which the network may have
 // caused.
-func (c *stream) receiveMessage() error {
-	if _, err := io.CopyN(c.message, c.Conn, streamHeaderLen); err != nil {
+func (s *stream) receiveMessage() error {
+	if _, err := io.CopyN(s.message, s.Conn, streamHeaderLen); err != nil {
 		return err
 	}
 
 	// The header is an input to the decryption, and the buffer that holds it is about to grow.
-	header := bytes.Clone(c.message.Bytes())
+	header := bytes.Clone(s.message.Bytes())
 	size := binary.BigEndian.Uint32(header[1:])
 	switch {
 	case header[0] != typeEncrypted:
-		return c.refuse(errStreamUnencrypted)
+		return s.refuse(errStreamUnencrypted)
 	case size > maxStream:
-		return c.refuse(errStreamTooLong)
+		return s.refuse(errStreamTooLong)
 	}
 
 	// The buffer grows as data arrives, so a size that is only claimed costs nothing.
-	if _, err := io.CopyN(c.message, c.Conn, int64(size)); err != nil {
+	if _, err := io.CopyN(s.message, s.Conn, int64(size)); err != nil {
 		return err
 	}
-	if err := checkSealedStream(c.key, header, c.message.Bytes()[streamHeaderLen:]); err != nil {
-		return c.refuse(err)
+	if err := checkSealedStream(s.key, header, s.message.Bytes()[streamHeaderLen:]); err != nil {
+		return s.refuse(err)
 	}
 	return nil
 }
 
 // refuse blames the peer for err, and returns err.
-func (c *stream) refuse(err error) error {
-	c.blame(err)
+func (s *stream) refuse(err error) error {
+	s.blame(err)
 	return err
 }
 
-func (c *stream) Close() error {
-	c.releaseOnce.Do(c.release)
-	return c.Conn.Close()
+func (s *stream) Close() error {
+	s.releaseOnce.Do(s.release)
+	return s.Conn.Close()
 }

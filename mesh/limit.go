@@ -55,55 +55,55 @@ const (
 )
 
 // allow takes one token, and reports whether there was one.
-func (s *rateLimit) allow(a netip.Addr, now time.Time) bool { return s.spend(a, 1, noOverdraft, now) }
+func (l *rateLimit) allow(a netip.Addr, now time.Time) bool { return l.spend(a, 1, noOverdraft, now) }
 
 // hasCredit reports whether a source has not overdrawn its bucket. It takes no token.
-func (s *rateLimit) hasCredit(a netip.Addr, now time.Time) bool {
-	return s.spend(a, 0, noOverdraft, now)
+func (l *rateLimit) hasCredit(a netip.Addr, now time.Time) bool {
+	return l.spend(a, 0, noOverdraft, now)
 }
 
 // charge takes n tokens even if that overdraws the bucket. The debt is capped at one burst.
-func (s *rateLimit) charge(a netip.Addr, n float64, now time.Time) { s.spend(a, n, withOverdraft, now) }
+func (l *rateLimit) charge(a netip.Addr, n float64, now time.Time) { l.spend(a, n, withOverdraft, now) }
 
 // spend reports whether a source has n tokens, and takes them if it does or if mayOverdraw is set.
-func (s *rateLimit) spend(source netip.Addr, n float64, mayOverdraw bool, now time.Time) bool {
+func (l *rateLimit) spend(source netip.Addr, n float64, mayOverdraw bool, now time.Time) bool {
 	// A pipe in a test has no IP address.
 	if !source.IsValid() {
 		return true
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 
-	bucket, ok := s.sources[source]
+	bucket, ok := l.sources[source]
 	if !ok {
-		if len(s.sources) >= maxSources {
-			s.evictSourcesLocked(now)
+		if len(l.sources) >= maxSources {
+			l.evictSourcesLocked(now)
 		}
-		bucket = tokenBucket{tokens: s.burst, updatedAt: now}
+		bucket = tokenBucket{tokens: l.burst, updatedAt: now}
 	}
 
-	bucket.tokens = min(s.burst, bucket.tokens+now.Sub(bucket.updatedAt).Seconds()*s.rate)
+	bucket.tokens = min(l.burst, bucket.tokens+now.Sub(bucket.updatedAt).Seconds()*l.rate)
 	bucket.updatedAt = now
 	allowed := bucket.tokens >= n
 	if allowed || mayOverdraw {
-		bucket.tokens = max(bucket.tokens-n, -s.burst)
+		bucket.tokens = max(bucket.tokens-n, -l.burst)
 	}
-	s.sources[source] = bucket
+	l.sources[source] = bucket
 	return allowed
 }
 
 // evictSourcesLocked evicts the sources whose buckets have refilled, and then arbitrary ones if too many remain.
-func (s *rateLimit) evictSourcesLocked(now time.Time) {
-	maps.DeleteFunc(s.sources, func(_ netip.Addr, b tokenBucket) bool {
-		return b.tokens+now.Sub(b.updatedAt).Seconds()*s.rate >= s.burst
+func (l *rateLimit) evictSourcesLocked(now time.Time) {
+	maps.DeleteFunc(l.sources, func(_ netip.Addr, b tokenBucket) bool {
+		return b.tokens+now.Sub(b.updatedAt).Seconds()*l.rate >= l.burst
 	})
 
-	for src := range s.sources {
+	for src := range l.sources {
 		// Free a quarter of the table, so that eviction is rare.
-		if len(s.sources) < maxSources*3/4 {
+		if len(l.sources) < maxSources*3/4 {
 			return
 		}
-		delete(s.sources, src)
+		delete(l.sources, src)
 	}
 }

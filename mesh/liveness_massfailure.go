@@ -30,59 +30,59 @@ type massFailureDetector struct {
 }
 
 // startRollCall starts a roll call if a mass failure is likely. It does not wait.
-func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
-	ml := v.gossip.list.Load()
+func (w *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
+	ml := w.gossip.list.Load()
 	// The score is positive for a few seconds after a failed probe. After a single failure, that is true of only the
 	// one or two hosts that probed last, whatever the size of the mesh.
 	likely := ml != nil && ml.GetHealthScore() > 0
 
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	due := v.massFailure.hostFailed
-	v.massFailure.hostFailed = false
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	due := w.massFailure.hostFailed
+	w.massFailure.hostFailed = false
 	// On an overloaded host, replies are late rather than lost, and more pings would make that worse.
-	if due && likely && !v.massFailure.running && v.members.overloadDelayLocked(overload.Reply) <= suspectTimeout {
-		v.massFailure.running = true
-		v.counters.add("roll_calls")
-		wg.Go(func() { v.runRollCall(ctx) })
+	if due && likely && !w.massFailure.running && w.members.overloadDelayLocked(overload.Reply) <= suspectTimeout {
+		w.massFailure.running = true
+		w.counters.add("roll_calls")
+		wg.Go(func() { w.runRollCall(ctx) })
 	}
 }
 
 // runRollCall pings all hosts repeatedly, and keeps the set of silent nodes up to date for as long as gossip is behind.
-func (v *livenessWatch) runRollCall(ctx context.Context) {
+func (w *livenessWatch) runRollCall(ctx context.Context) {
 	// It takes several silent hosts to assume a mass failure. After that, the roll call continues until none is left.
 	for minSilent := minMassFailure; ctx.Err() == nil; minSilent = 1 {
-		silent := v.silentNodes()
+		silent := w.silentNodes()
 
-		v.mu.Lock()
-		if len(silent) < minSilent || time.Since(v.members.lastDeath) > rollCallTimeout {
+		w.mu.Lock()
+		if len(silent) < minSilent || time.Since(w.members.lastDeath) > rollCallTimeout {
 			silent = nil
 		}
-		v.massFailure.silentNodes = silent
-		v.mu.Unlock()
+		w.massFailure.silentNodes = silent
+		w.mu.Unlock()
 
-		wait.Signal(v.members.checkLiveness)
+		wait.Signal(w.members.checkLiveness)
 		// Pause after the last round too, which spaces out the roll calls.
-		_ = wait.Sleep(ctx, rollCallPause+v.members.overloadDelay(overload.Failure))
+		_ = wait.Sleep(ctx, rollCallPause+w.members.overloadDelay(overload.Failure))
 		if silent == nil {
 			break
 		}
 	}
 
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.massFailure.running = false
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.massFailure.running = false
 }
 
 // silentNodes checks up to maxRollCall of the nodes in gossip, and returns the names of those that neither have sent a
 // packet through their tunnel lately nor answer a ping.
-func (v *livenessWatch) silentNodes() map[string]bool {
-	v.mu.Lock()
-	all := make([]suspect, 0, len(v.members.gossipNodes))
-	for name, n := range v.members.gossipNodes {
+func (w *livenessWatch) silentNodes() map[string]bool {
+	w.mu.Lock()
+	all := make([]suspect, 0, len(w.members.gossipNodes))
+	for name, n := range w.members.gossipNodes {
 		all = append(all, suspect{n.id, name})
 	}
-	v.mu.Unlock()
+	w.mu.Unlock()
 
 	var (
 		mu     sync.Mutex // guards silent
@@ -94,9 +94,9 @@ func (v *livenessWatch) silentNodes() map[string]bool {
 			for range rollCallPings {
 				// A recent packet in the tunnel is as good as a reply, and also catches a reply that came too late for
 				// its ping.
-				age, ok := v.opts.Tunnel.LastReceive(h.id)
+				age, ok := w.opts.Tunnel.LastReceive(h.id)
 				heard := ok && age < tunnelGrace
-				if heard || v.gossip.ping(h.id, h.name) {
+				if heard || w.gossip.ping(h.id, h.name) {
 					return
 				}
 			}

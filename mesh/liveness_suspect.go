@@ -32,21 +32,21 @@ type suspect struct {
 }
 
 // pingSuspect sends a round of pings to a host, and then has its liveness updated. Each ping runs as part of pings.
-func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, suspected suspect) {
+func (w *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, suspected suspect) {
 	count, interval := suspectPings, suspectPingInterval
 	// On an overloaded host, replies are late rather than lost.
-	if v.members.overloadDelay(overload.Reply) > suspectTimeout {
-		count, interval = 2, v.members.overloadDelay(overload.SuspectPing)
+	if w.members.overloadDelay(overload.Reply) > suspectTimeout {
+		count, interval = 2, w.members.overloadDelay(overload.SuspectPing)
 	}
 
 	for range count {
 		// The result is ignored, because a reply shows up as activity of the tunnel, even if it is late.
-		pings.Go(func() { v.gossip.ping(suspected.id, suspected.name) })
+		pings.Go(func() { w.gossip.ping(suspected.id, suspected.name) })
 		if wait.Sleep(ctx, interval) != nil {
 			return
 		}
 	}
 
 	// The update is due now.
-	wait.Signal(v.members.checkLiveness)
+	wait.Signal(w.members.checkLiveness)
 }

@@ -71,8 +71,8 @@ type syncer struct {
 //
 // It returns the new entries if they are few enough to be worth forwarding. syncTurn is this sync's claim to one of a
 // limited number of slots. The client already holds its slot; the server takes one only if the roots differ.
-func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntries []oplog.Entry, err error) {
-	ours, same, err := x.exchangeRoots(ctx, l, syncTurn)
+func (s *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntries []oplog.Entry, err error) {
+	ours, same, err := s.exchangeRoots(ctx, l, syncTurn)
 	if err != nil {
 		return nil, fmt.Errorf("exchange roots: %w", err)
 	}
@@ -80,13 +80,13 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 	syncTurn.markAnswered()
 	if same {
 		// Both sides have the same effective oplogs, so this counts as a finished sync.
-		x.members.markListComplete()
+		s.members.markListComplete()
 		// With equal roots, the peer has no entry that this host has lost of its own oplog. No digest is needed.
-		x.logs.confirmOwnLog(l.id, oplog.Holdings{SameRoot: true})
+		s.logs.confirmOwnLog(l.id, oplog.Holdings{SameRoot: true})
 		return nil, nil
 	}
 
-	x.counters.add("repairs")
+	s.counters.add("repairs")
 	var theirs []oplog.Head
 	// The client writes first and then reads, and the server does the reverse.
 	err = inOrder(syncTurn.isClient,
@@ -105,20 +105,20 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 	// req tracks what this host lacks, which limits what else the peer may send. beginSync keeps this host from
 	// deleting an oplog while the peer is about to send more of it.
 	req := oplog.NewRequest(ours, theirs)
-	x.logs.beginSync(req, theirs)
-	defer x.logs.endSync(req)
+	s.logs.beginSync(req, theirs)
+	defer s.logs.endSync(req)
 	// For the entries, the order is reversed: the server sends first, and then receives.
 	err = inOrder(!syncTurn.isClient,
-		func() error { return x.sendMissing(l, theirs) },
-		func() (err error) { newEntries, err = x.readEntries(l, req); return err })
+		func() error { return s.sendMissing(l, theirs) },
+		func() (err error) { newEntries, err = s.readEntries(l, req); return err })
 	if err != nil {
 		return nil, fmt.Errorf("exchange entries: %w", err)
 	}
 
 	// The peer has sent all that it has. This host therefore knows the members, and can tell from the peer's digest
 	// whether it has lost entries of its own oplog.
-	x.members.markListComplete()
-	x.logs.confirmOwnLog(l.id, oplog.Holdings{Digest: theirs})
+	s.members.markListComplete()
+	s.logs.confirmOwnLog(l.id, oplog.Holdings{Digest: theirs})
 	return newEntries, nil
 }
 
@@ -128,12 +128,12 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 //
 // A host runs only a few syncs at a time, and syncTurn is this one's place among them. The client already has its
 // place. The server waits for one only if the roots differ, and refuses the client as busy if it gets none.
-func (x *syncer) exchangeRoots(
+func (s *syncer) exchangeRoots(
 	ctx context.Context,
 	l *link,
 	syncTurn *turn,
 ) (digest []oplog.Head, same bool, err error) {
-	digest, ours := x.digestAndRoot()
+	digest, ours := s.digestAndRoot()
 	if syncTurn.isClient {
 		if err := l.write(msgRoot, ours[:]); err != nil {
 			return nil, false, err
@@ -148,19 +148,19 @@ func (x *syncer) exchangeRoots(
 	}
 	if theirs != ours {
 		if !syncTurn.begin(ctx, syncTurn.serverWait()) {
-			return nil, false, x.refuseBusy(l)
+			return nil, false, s.refuseBusy(l)
 		}
 		// The oplogs may have changed while begin waited.
-		digest, ours = x.digestAndRoot()
+		digest, ours = s.digestAndRoot()
 	}
 	return digest, theirs == ours, l.write(msgRoot, ours[:])
 }
 
 // digestAndRoot returns both summaries of this host's oplogs, taken at the same moment.
-func (x *syncer) digestAndRoot() ([]oplog.Head, [32]byte) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.logs.replica.Digest(), x.logs.replica.Root()
+func (s *syncer) digestAndRoot() ([]oplog.Head, [32]byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.logs.replica.Digest(), s.logs.replica.Root()
 }
 
 // readRoot reads the peer's root. A busy server sends a [Refusal] instead, which is returned as the error.
@@ -182,8 +182,8 @@ func readRoot(l *link) (root [32]byte, err error) {
 var errBusy = errors.New("other oplog syncs are in progress")
 
 // refuseBusy tells the client to retry later.
-func (x *syncer) refuseBusy(l *link) error {
-	x.counters.add(l.purpose.String() + "_refused_busy")
+func (s *syncer) refuseBusy(l *link) error {
+	s.counters.add(l.purpose.String() + "_refused_busy")
 	v := &Refusal{RefusedBusy, "busy with other oplog syncs"}
 	return errors.Join(v, l.write(msgReady, v.encode()))
 }
@@ -200,10 +200,10 @@ func inOrder(aFirst bool, a, b func() error) error {
 }
 
 // sendMissing sends the entries that a peer with the digest theirs lacks, in batches, and then msgDone.
-func (x *syncer) sendMissing(l *link, theirs []oplog.Head) error {
-	x.mu.Lock()
-	logs := x.logs.replica.EntriesToSend(theirs, l.id)
-	x.mu.Unlock()
+func (s *syncer) sendMissing(l *link, theirs []oplog.Head) error {
+	s.mu.Lock()
+	logs := s.logs.replica.EntriesToSend(theirs, l.id)
+	s.mu.Unlock()
 
 	// Entries never change, so they are sent without the lock.
 	var batch []byte
@@ -230,9 +230,9 @@ func (x *syncer) sendMissing(l *link, theirs []oplog.Head) error {
 // readEntries is the receiving half of a sync. It merges the oplog entries that the peer sends, until msgDone. req says
 // which ones this host lacks. It returns the new entries for forwarding, or nil if there are more than flushMax, the
 // size of one batch of gossip.
-func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.Entry, err error) {
+func (s *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.Entry, err error) {
 	var departures []oplog.Entry
-	defer x.logs.finishRequest(req)
+	defer s.logs.finishRequest(req)
 
 	for {
 		t, b, err := l.read(1+maxChunk, msgEntries, msgDone)
@@ -240,7 +240,7 @@ func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.En
 			return nil, err
 		}
 		if t == msgDone {
-			x.logs.settleSync(req, departures)
+			s.logs.settleSync(req, departures)
 			if len(newEntries) > flushMax {
 				return nil, nil
 			}
@@ -249,7 +249,7 @@ func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.En
 
 		entries, err := oplog.SplitEntries(b)
 		if err != nil {
-			x.rejectAndPenalize(l.id, reasonMalformed, err)
+			s.rejectAndPenalize(l.id, reasonMalformed, err)
 			return nil, err
 		}
 
@@ -263,17 +263,17 @@ func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.En
 			}
 		}
 
-		fresh, invalid := x.logs.merge(entries, oplog.Origin{Source: oplog.FromSync, Peer: l.id, Request: req})
+		fresh, invalid := s.logs.merge(entries, oplog.Origin{Source: oplog.FromSync, Peer: l.id, Request: req})
 		if invalid != nil {
 			return nil, fmt.Errorf("merge entries: %w", invalid)
 		}
 		if floodErr != nil {
-			x.rejectAndPenalize(l.id, reasonFlood, floodErr)
+			s.rejectAndPenalize(l.id, reasonFlood, floodErr)
 			return nil, floodErr
 		}
 
 		// Apply backpressure, so that entries cannot pile up in memory faster than the disk takes them.
-		x.disk.flushIfLong()
+		s.disk.flushIfLong()
 		// Stop collecting once there are too many to forward.
 		if len(newEntries) <= flushMax {
 			newEntries = append(newEntries, fresh...)
@@ -281,15 +281,15 @@ func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.En
 	}
 }
 
-func (x *syncer) trySync(ctx context.Context, id peer.ID) {
-	if err := x.syncWith(ctx, id); err != nil && ctx.Err() == nil {
-		x.counters.add("sync_failed")
-		x.log.Debug("oplog sync failed", "peer", id, "err", err)
+func (s *syncer) trySync(ctx context.Context, id peer.ID) {
+	if err := s.syncWith(ctx, id); err != nil && ctx.Err() == nil {
+		s.counters.add("sync_failed")
+		s.log.Debug("oplog sync failed", "peer", id, "err", err)
 	}
 }
 
 // syncWith syncs oplogs with a host through the tunnel. On success, the peer has everything this host had.
-func (x *syncer) syncWith(ctx context.Context, id peer.ID) (err error) {
+func (s *syncer) syncWith(ctx context.Context, id peer.ID) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("sync with %v: %w", id, err)
@@ -299,37 +299,37 @@ func (x *syncer) syncWith(ctx context.Context, id peer.ID) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	// A sync is served only inside the tunnel, at the host's control address.
-	l, err := x.sessions.openLink(ctx, purposeSync, id, x.members.tunnelJoinAddr(id))
+	l, err := s.sessions.openLink(ctx, purposeSync, id, s.members.tunnelJoinAddr(id))
 	if err != nil {
 		return err
 	}
 	defer l.close()
 
 	// Unlike a join, a plain sync has no step after the server's confirmation.
-	if _, err := x.runClientSync(ctx, l, linkTimeout, func() error { return nil }); err != nil {
+	if _, err := s.runClientSync(ctx, l, linkTimeout, func() error { return nil }); err != nil {
 		return err
 	}
-	x.counters.add("syncs")
+	s.counters.add("syncs")
 	return nil
 }
 
 // runClientSync runs the client side of a sync, and returns the new entries that are worth forwarding. The server
 // confirms within confirmTimeout; for a join, after creating its side of the tunnel. runClientSync then calls finish,
 // while it still holds its slot.
-func (x *syncer) runClientSync(
+func (s *syncer) runClientSync(
 	ctx context.Context,
 	l *link,
 	confirmTimeout time.Duration,
 	finish func() error,
 ) ([]oplog.Entry, error) {
 	// A host runs only a few syncs at a time, and only one with each peer, so wait for a slot.
-	syncTurn := x.schedule.newTurn(l, asClient)
+	syncTurn := s.schedule.newTurn(l, asClient)
 	if !syncTurn.begin(ctx, turnWait) {
 		return nil, errBusy
 	}
 	defer syncTurn.end()
 
-	newEntries, err := x.syncLogs(ctx, l, syncTurn)
+	newEntries, err := s.syncLogs(ctx, l, syncTurn)
 	if err != nil {
 		return nil, err
 	}

@@ -23,13 +23,13 @@ type rootMismatch struct {
 }
 
 // handlePeerRoot has syncLoop schedule a sync if another host's root differs from this host's.
-func (x *syncer) handlePeerRoot(from peer.ID, root [32]byte) {
-	if root == x.logs.rootHash() {
-		x.logs.confirmOwnLog(from, oplog.Holdings{SameRoot: true})
+func (s *syncer) handlePeerRoot(from peer.ID, root [32]byte) {
+	if root == s.logs.rootHash() {
+		s.logs.confirmOwnLog(from, oplog.Holdings{SameRoot: true})
 		return
 	}
 	select {
-	case x.mismatches <- rootMismatch{from, root}:
+	case s.mismatches <- rootMismatch{from, root}:
 	default: // enough other hosts differ, too
 	}
 }
@@ -39,7 +39,7 @@ func (x *syncer) handlePeerRoot(from peer.ID, root [32]byte) {
 //
 // It also spreads the Genesis, the identity of the mesh, among hosts that were launched before the mesh existed. A host
 // learns it from the hello of any sync.
-func (x *syncer) syncLoop(ctx context.Context) {
+func (s *syncer) syncLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
@@ -53,36 +53,36 @@ func (x *syncer) syncLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-x.members.genesisLearned:
+		case <-s.members.genesisLearned:
 			// This host has just learned the Genesis, so pass it on to others that may be waiting for it.
-			ids := x.members.randomLiveHosts(genesisFanout)
+			ids := s.members.randomLiveHosts(genesisFanout)
 			wg.Go(func() {
 				for _, id := range ids {
-					x.trySync(ctx, id)
+					s.trySync(ctx, id)
 				}
 			})
-		case mismatch := <-x.mismatches:
-			x.scheduleRepair(ctx, &wg, mismatch)
+		case mismatch := <-s.mismatches:
+			s.scheduleRepair(ctx, &wg, mismatch)
 		case <-tick.C:
 			// The jitter keeps the hosts from sending in step.
-			tick.Reset(rootInterval*3/4 + rand.N(rootInterval/2) + x.overloadDelay(overload.AntiEntropy))
+			tick.Reset(rootInterval*3/4 + rand.N(rootInterval/2) + s.overloadDelay(overload.AntiEntropy))
 
-			root := x.logs.rootHash()
+			root := s.logs.rootHash()
 			if root != lastRoot {
 				lastRoot, rootChangedAt = root, time.Now()
 			}
 
 			// A root that has not changed for a while is sent less often.
 			if time.Since(rootChangedAt) < rootIdleAfter || rand.N(idleRootTicks) == 0 {
-				x.gossip.sendTo(x.members.randomLiveHosts(1), rootDatagram(root))
+				s.gossip.sendTo(s.members.randomLiveHosts(1), rootDatagram(root))
 			}
 
 			// A host without a Genesis needs a sync even if all roots are equal. The mismatch below forces one, because
 			// its zero root equals no real one.
-			if time.Since(genesisSoughtAt) >= redialInterval && !x.members.isFounded() {
+			if time.Since(genesisSoughtAt) >= redialInterval && !s.members.isFounded() {
 				genesisSoughtAt = time.Now()
-				for _, id := range x.members.randomLiveHosts(1) {
-					x.scheduleRepair(ctx, &wg, rootMismatch{peer: id})
+				for _, id := range s.members.randomLiveHosts(1) {
+					s.scheduleRepair(ctx, &wg, rootMismatch{peer: id})
 				}
 			}
 		}
@@ -91,39 +91,39 @@ func (x *syncer) syncLoop(ctx context.Context) {
 
 // overloadDelay returns the time by which an overloaded host postpones anti-entropy. It is zero while Options.Urgent
 // needs other hosts' entries promptly.
-func (x *syncer) overloadDelay(d overload.Delay) time.Duration {
-	if x.opts.Urgent() {
+func (s *syncer) overloadDelay(d overload.Delay) time.Duration {
+	if s.opts.Urgent() {
 		return 0
 	}
-	return x.members.overloadDelay(d)
+	return s.members.overloadDelay(d)
 }
 
 // scheduleRepair starts a sync in the background with a peer whose root, the hash of all its oplogs, differs from this
 // host's. It does nothing if too many repairs are running, or if this peer is in a sync or has just had a repair. The
 // peer's next root then brings another chance.
-func (x *syncer) scheduleRepair(ctx context.Context, wg *sync.WaitGroup, mismatch rootMismatch) {
+func (s *syncer) scheduleRepair(ctx context.Context, wg *sync.WaitGroup, mismatch rootMismatch) {
 	now := time.Now()
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 
 	// Once the expired times are gone, a peer is in nextRepairAt only during its repair and for syncGap afterwards.
-	maps.DeleteFunc(x.nextRepairAt, func(_ peer.ID, t time.Time) bool { return t.Before(now) })
-	if x.activeRepairs >= maxSyncs || !x.nextRepairAt[mismatch.peer].IsZero() || x.schedule.isSyncing(mismatch.peer) {
+	maps.DeleteFunc(s.nextRepairAt, func(_ peer.ID, t time.Time) bool { return t.Before(now) })
+	if s.activeRepairs >= maxSyncs || !s.nextRepairAt[mismatch.peer].IsZero() || s.schedule.isSyncing(mismatch.peer) {
 		return
 	}
 
-	x.activeRepairs++
+	s.activeRepairs++
 	// This time only has to outlast the sync. The goroutine replaces it when it ends.
-	x.nextRepairAt[mismatch.peer] = now.Add(2 * syncTimeout)
+	s.nextRepairAt[mismatch.peer] = now.Add(2 * syncTimeout)
 	wg.Go(func() {
 		// Entries may still be in flight, so wait a moment, and sync only if the roots still differ.
-		if wait.Sleep(ctx, rootSettle+x.overloadDelay(overload.Repair)) == nil && x.logs.rootHash() != mismatch.root {
-			x.trySync(ctx, mismatch.peer)
+		if wait.Sleep(ctx, rootSettle+s.overloadDelay(overload.Repair)) == nil && s.logs.rootHash() != mismatch.root {
+			s.trySync(ctx, mismatch.peer)
 		}
 
-		x.mu.Lock()
-		defer x.mu.Unlock()
-		x.activeRepairs--
-		x.nextRepairAt[mismatch.peer] = time.Now().Add(syncGap)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.activeRepairs--
+		s.nextRepairAt[mismatch.peer] = time.Now().Add(syncGap)
 	})
 }

@@ -21,32 +21,32 @@ type requestedPool struct {
 }
 
 // add records a pool that Docker has requested, and drops the expired ones.
-func (c *pendingPools) add(pool Pool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.bySubnet == nil {
-		c.bySubnet = map[netip.Prefix]requestedPool{}
+func (p *pendingPools) add(pool Pool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.bySubnet == nil {
+		p.bySubnet = map[netip.Prefix]requestedPool{}
 	}
-	maps.DeleteFunc(c.bySubnet, func(_ netip.Prefix, r requestedPool) bool {
+	maps.DeleteFunc(p.bySubnet, func(_ netip.Prefix, r requestedPool) bool {
 		return time.Since(r.requestedAt) > callTimeout
 	})
-	c.bySubnet[pool.Subnet] = requestedPool{pool, time.Now()}
+	p.bySubnet[pool.Subnet] = requestedPool{pool, time.Now()}
 }
 
 // take returns the pool that was requested for a subnet, or the zero Pool.
-func (c *pendingPools) take(subnet netip.Prefix) Pool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	r := c.bySubnet[subnet]
-	delete(c.bySubnet, subnet)
+func (p *pendingPools) take(subnet netip.Prefix) Pool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	r := p.bySubnet[subnet]
+	delete(p.bySubnet, subnet)
 	return r.Pool
 }
 
 // has reports whether a network with that subnet is being created. An entry expires in case Docker
 // crashes in between.
-func (c *pendingPools) has(subnet netip.Prefix) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	r, ok := c.bySubnet[subnet]
+func (p *pendingPools) has(subnet netip.Prefix) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	r, ok := p.bySubnet[subnet]
 	return ok && time.Since(r.requestedAt) <= callTimeout
 }

@@ -85,9 +85,9 @@ func invalidRequest(err error) error {
 
 // requestedCIDRs returns the container's WEFT_CIDR or WEAVE_CIDR, and whether one is set, even if it is empty.
 // Docker takes a name without "=" as unset.
-func (q *createRequest) requestedCIDRs() (cidrs string, set bool) {
+func (r *createRequest) requestedCIDRs() (cidrs string, set bool) {
 	var weft, weave string
-	for _, e := range q.Env {
+	for _, e := range r.Env {
 		switch name, value, assigned := strings.Cut(e, "="); name {
 		case "WEFT_CIDR":
 			weft, set = strings.TrimSpace(value), set || assigned
@@ -103,17 +103,17 @@ func isDefaultNetwork(network string) bool {
 	return network == "" || network == "default" || network == "bridge"
 }
 
-func (q *createRequest) wantsDefault() bool {
-	for name := range q.NetworkingConfig.EndpointsConfig {
+func (r *createRequest) wantsDefault() bool {
+	for name := range r.NetworkingConfig.EndpointsConfig {
 		if !isDefaultNetwork(name) {
 			return false
 		}
 	}
-	return isDefaultNetwork(q.HostConfig.NetworkMode)
+	return isDefaultNetwork(r.HostConfig.NetworkMode)
 }
 
 // withEndpoint rewrites the request to use an endpoint, keeping its settings for the default network.
-func (req *createRequest) withEndpoint(body []byte, endpoint Endpoint) (object, error) {
+func (r *createRequest) withEndpoint(body []byte, endpoint Endpoint) (object, error) {
 	// Descend to the settings of the default network. A missing level yields an empty object, and errors are reported
 	// together below.
 	root, err := parseObject(body)
@@ -134,8 +134,8 @@ func (req *createRequest) withEndpoint(body []byte, endpoint Endpoint) (object, 
 	}
 
 	// Docker reads HostConfig.Links only for the default network.
-	if len(req.HostConfig.Links) > 0 {
-		settings.set("Links", req.HostConfig.Links)
+	if len(r.HostConfig.Links) > 0 {
+		settings.set("Links", r.HostConfig.Links)
 	}
 	if endpoint.Addr.IsValid() {
 		settings.set("IPAMConfig", map[string]string{"IPv4Address": endpoint.Addr.String()})

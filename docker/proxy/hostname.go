@@ -51,13 +51,13 @@ func (o Options) deriveHostname(name string, labels map[string]json.RawMessage) 
 }
 
 // setNames gives the container its hostname and weft's labels. The warning is for the client.
-func (req *createRequest) setNames(root *object, name string, opts Options) (warning error) {
+func (r *createRequest) setNames(root *object, name string, opts Options) (warning error) {
 	setLabel := func(key, value string) {
-		if req.Labels == nil {
-			req.Labels = map[string]json.RawMessage{}
+		if r.Labels == nil {
+			r.Labels = map[string]json.RawMessage{}
 		}
-		req.Labels[key] = encode(value)
-		root.set("Labels", req.Labels)
+		r.Labels[key] = encode(value)
+		root.set("Labels", r.Labels)
 	}
 
 	if opts.WithoutDNSLabel != "" {
@@ -66,11 +66,11 @@ func (req *createRequest) setNames(root *object, name string, opts Options) (war
 	}
 
 	// Keep a hostname that the user has chosen. A container in the host's UTS namespace cannot have its own.
-	if opts.Domain == "" || req.Hostname != "" || req.Domainname != "" || req.HostConfig.UTSMode == "host" {
+	if opts.Domain == "" || r.Hostname != "" || r.Domainname != "" || r.HostConfig.UTSMode == "host" {
 		return nil
 	}
 
-	hostname, warning := opts.deriveHostname(name, req.Labels)
+	hostname, warning := opts.deriveHostname(name, r.Labels)
 	if hostname == "" {
 		return warning
 	}

@@ -73,20 +73,20 @@ func SmallerMTU(a, b int) int { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 type egress struct{ linkIndex, routeMTU int }
 
 // lookUpMTU returns the MTU of an egress, or 0 if it does not leave the host. known caches earlier results.
-func (w egress) lookUpMTU(known map[egress]int) int {
-	mtu, ok := known[w]
+func (e egress) lookUpMTU(known map[egress]int) int {
+	mtu, ok := known[e]
 	if ok {
 		return mtu
 	}
 
-	if l, err := netlink.LinkByIndex(w.linkIndex); err == nil {
+	if l, err := netlink.LinkByIndex(e.linkIndex); err == nil {
 		a := l.Attrs()
 		leavesHost := a.Flags&net.FlagLoopback == 0 && !linkname.IsOwn(a.Name)
 		if leavesHost && a.Flags&net.FlagUp != 0 {
-			mtu = SmallerMTU(a.MTU, w.routeMTU)
+			mtu = SmallerMTU(a.MTU, e.routeMTU)
 		}
 	}
-	known[w] = mtu
+	known[e] = mtu
 	return mtu
 }
 

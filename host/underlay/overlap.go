@@ -56,9 +56,9 @@ func Networks() ([]Network, error) {
 }
 
 // Overlaps returns all networks that overlap p, nested ones too, except default routes.
-func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
+func (s *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 	var found []Overlap
-	for _, o := range n.mainRoutes {
+	for _, o := range s.mainRoutes {
 		if o.Route.Overlaps(p) {
 			found = append(found, o)
 		}
@@ -66,15 +66,15 @@ func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 
 	// A route in another table counts only if a policy rule leads there, so the kernel is asked which route it would
 	// use.
-	for _, dst := range n.otherTableDsts {
-		if o, used := n.policyRoute(dst, p); used {
+	for _, dst := range s.otherTableDsts {
+		if o, used := s.policyRoute(dst, p); used {
 			found = append(found, o)
 		}
 	}
 
 	// A rule's destination counts too, because the rule may send it to a default route in another table.
-	for _, dst := range n.ruleDsts {
-		if o, used := n.policyRoute(dst, p); used {
+	for _, dst := range s.ruleDsts {
+		if o, used := s.policyRoute(dst, p); used {
 			if dst.Bits() > o.Route.Bits() {
 				// The rule selects only this part of the route's destinations.
 				o.Route = dst
@@ -151,13 +151,13 @@ func Read() (*Snapshot, error) {
 }
 
 // toOverlap describes a route. The local table, which has the host's own addresses, counts as the main one.
-func (n *Snapshot) toOverlap(r netlink.Route) Overlap {
-	o := Overlap{Route: rtnl.PrefixOf(r.Dst), Dev: n.linkName(r.LinkIndex), Table: r.Table}
+func (s *Snapshot) toOverlap(r netlink.Route) Overlap {
+	o := Overlap{Route: rtnl.PrefixOf(r.Dst), Dev: s.linkName(r.LinkIndex), Table: r.Table}
 	if !o.Route.IsValid() {
 		o.Route = netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 	}
 	if len(r.MultiPath) > 0 {
-		o.Dev = n.linkName(r.MultiPath[0].LinkIndex)
+		o.Dev = s.linkName(r.MultiPath[0].LinkIndex)
 	}
 	if r.Table == unix.RT_TABLE_MAIN || r.Table == unix.RT_TABLE_LOCAL {
 		o.Table = 0
@@ -167,7 +167,7 @@ func (n *Snapshot) toOverlap(r netlink.Route) Overlap {
 
 // policyRoute reports whether addresses in both p and q are routed by a table other than the main one, and by which
 // route. It queries the kernel instead of evaluating the policy rules.
-func (n *Snapshot) policyRoute(q, p netip.Prefix) (Overlap, bool) {
+func (s *Snapshot) policyRoute(q, p netip.Prefix) (Overlap, bool) {
 	if !q.Overlaps(p) {
 		return Overlap{}, false
 	}
@@ -184,7 +184,7 @@ func (n *Snapshot) policyRoute(q, p netip.Prefix) (Overlap, bool) {
 		return Overlap{}, false
 	}
 
-	o := n.toOverlap(used[0])
+	o := s.toOverlap(used[0])
 	return o, o.Table != 0 && !linkname.IsOwn(o.Dev)
 }
 

@@ -125,9 +125,9 @@ type servedDevice interface {
 // wireguardGo is a device of golang.zx2c4.com/wireguard.
 type wireguardGo struct{ *device.Device }
 
-func (d wireguardGo) Handle(c net.Conn)     { d.IpcHandle(c) }
-func (d wireguardGo) Done() <-chan struct{} { return d.Wait() }
-func (d wireguardGo) Close() error          { d.Device.Close(); return nil }
+func (g wireguardGo) Handle(c net.Conn)     { g.IpcHandle(c) }
+func (g wireguardGo) Done() <-chan struct{} { return g.Wait() }
+func (g wireguardGo) Close() error          { g.Device.Close(); return nil }
 
 // newServedDevice creates the TUN interface, and starts the WireGuard implementation that opts selects on it.
 func newServedDevice(ctx context.Context, opts ServeOptions) (servedDevice, error) {

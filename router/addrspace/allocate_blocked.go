@@ -28,13 +28,13 @@ func (bl blockage) addTo(s *report.IPAMState) {
 }
 
 // ownersBlockage names the unreachable hosts that own space in the given subnets, and the command that reclaims it.
-func (sp *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blockage {
+func (m *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blockage {
 	// An absent owner is not alive in the mesh. A silent one is, but does not respond to this host.
 	var absent, silent []ipam.HostID
 	var affected []netip.Prefix
 	for _, subnet := range prefixes.Sorted(subnets) {
-		owners := slices.DeleteFunc(ring.ownership().Donors(sp.self(), subnet),
-			func(o ipam.HostID) bool { return ring.reachable(o) && !sp.opts.Tunnels.IsUnresponsive(peer.ID(o)) })
+		owners := slices.DeleteFunc(ring.ownership().Donors(m.self(), subnet),
+			func(o ipam.HostID) bool { return ring.reachable(o) && !m.opts.Tunnels.IsUnresponsive(peer.ID(o)) })
 		if len(owners) > 0 && len(affected) < maxHostsShown {
 			affected = append(affected, subnet)
 		}
@@ -59,7 +59,7 @@ func (sp *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blocka
 	if len(absent) == 0 {
 		return blockage{why, "`weft status connections` shows the endpoints that were tried"}
 	}
-	return blockage{why, ring.reclaimHint(absent, sp.MayBeStale())}
+	return blockage{why, ring.reclaimHint(absent, m.MayBeStale())}
 }
 
 // reclaimHint tells the operator how to obtain the addresses of unreachable hosts. A host whose state is
@@ -86,7 +86,7 @@ func isRefusal(n mesh.Notice) bool {
 
 // explainTimeout turns the deadline of an allocation into an error that says what it has waited for. It returns any
 // other waitErr unchanged. lastErr is the result of the allocation's last attempt, if it has made one.
-func (sp *Manager) explainTimeout(waitErr error, subnet netip.Prefix, lastErr error) error {
+func (m *Manager) explainTimeout(waitErr error, subnet netip.Prefix, lastErr error) error {
 	if !errors.Is(waitErr, context.DeadlineExceeded) {
 		return waitErr
 	}
@@ -102,13 +102,13 @@ func (sp *Manager) explainTimeout(waitErr error, subnet netip.Prefix, lastErr er
 
 	// Look for what blocks all allocation here. The staleness is refreshed first, because the host may have been
 	// suspended during the wait.
-	sp.mu.Lock()
-	stale := sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
-	adoptionErr := sp.adoptionErr
-	sp.mu.Unlock()
+	m.mu.Lock()
+	stale := m.freshness.allocationBlockage(m.refreshStalenessLocked())
+	adoptionErr := m.adoptionErr
+	m.mu.Unlock()
 
 	// A cause that blocks every attempt says more than the last attempt's error.
-	switch unreachableOwners := sp.ownersBlockageIn(subnet); {
+	switch unreachableOwners := m.ownersBlockageIn(subnet); {
 	case adoptionErr != nil: // the addresses of running containers are unknown, so none is safe to allocate
 		reason = adoptionErr.Error()
 	case stale != blockage{}:
@@ -133,27 +133,27 @@ func (e timeoutError) Error() string { return string(e) }
 func (timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // ownersBlockageIn is ownersBlockage for one subnet and the newest ring.
-func (sp *Manager) ownersBlockageIn(subnet netip.Prefix) blockage {
-	ring, err := sp.currentRing()
+func (m *Manager) ownersBlockageIn(subnet netip.Prefix) blockage {
+	ring, err := m.currentRing()
 	if err != nil {
 		return blockage{}
 	}
-	return sp.ownersBlockage(ring, []netip.Prefix{subnet})
+	return m.ownersBlockage(ring, []netip.Prefix{subnet})
 }
 
 // trackWait records that a call waits for an address in subnet, until done is called.
-func (sp *Manager) trackWait(subnet netip.Prefix) (done func()) {
-	sp.mu.Lock()
-	sp.demand.subnets = append(sp.demand.subnets, subnet)
-	sp.mu.Unlock()
+func (m *Manager) trackWait(subnet netip.Prefix) (done func()) {
+	m.mu.Lock()
+	m.demand.subnets = append(m.demand.subnets, subnet)
+	m.mu.Unlock()
 
-	sp.adjustWaiters(1, 0)
+	m.adjustWaiters(1, 0)
 	return func() {
-		sp.adjustWaiters(-1, 0)
+		m.adjustWaiters(-1, 0)
 
-		sp.mu.Lock()
-		defer sp.mu.Unlock()
-		i := slices.Index(sp.demand.subnets, subnet)
-		sp.demand.subnets = slices.Delete(sp.demand.subnets, i, i+1)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		i := slices.Index(m.demand.subnets, subnet)
+		m.demand.subnets = slices.Delete(m.demand.subnets, i, i+1)
 	}
 }

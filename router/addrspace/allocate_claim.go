@@ -18,13 +18,13 @@ import (
 
 // Allocate claims or allocates one address for a container. isNew reports whether the container did not have it
 // before. Allocate blocks while ownership of the range is unknown or no host has a free address, until ctx is done.
-func (sp *Manager) Allocate(
+func (m *Manager) Allocate(
 	ctx context.Context, key string, arg ipam.AddrArg,
 ) (al ipam.Allocation, isNew bool, err error) {
 	if arg.Kind == ipam.ArgIP {
-		return sp.claimStaticIP(ctx, key, arg.Prefix)
+		return m.claimStaticIP(ctx, key, arg.Prefix)
 	}
-	return sp.allocate(ctx, key, arg.Prefix)
+	return m.allocate(ctx, key, arg.Prefix)
 }
 
 // claimStaticIP assigns a static IP to the container that key identifies. The bool is false if the container had it
@@ -32,7 +32,7 @@ func (sp *Manager) Allocate(
 //
 // It waits until the mesh's range is known. For an address in that range, it also waits until the range has its first
 // owners and this host may allocate.
-func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+func (m *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	if err := CheckAddress(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
@@ -40,33 +40,33 @@ func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Pre
 	// Unlike an allocation's default subnet, the prefix that a claim waits for never changes.
 	awaited := func() netip.Prefix { return prefixes.Host(addr.Addr()) }
 	var firstDeniedAt time.Time
-	return sp.awaitAddress(ctx, awaited, func() (ipam.Allocation, bool, error) {
-		return sp.claimOrRequest(ctx, key, addr, &firstDeniedAt)
+	return m.awaitAddress(ctx, awaited, func() (ipam.Allocation, bool, error) {
+		return m.claimOrRequest(ctx, key, addr, &firstDeniedAt)
 	})
 }
 
 // claimOrRequest is one attempt of claimStaticIP, which makes another if ipam.IsRetryable accepts the error. The
 // attempts share firstDeniedAt, the time at which a request first left the address with its owner.
-func (sp *Manager) claimOrRequest(
+func (m *Manager) claimOrRequest(
 	ctx context.Context, key string, addr netip.Prefix, firstDeniedAt *time.Time,
 ) (ipam.Allocation, bool, error) {
-	al, isNew, err := sp.tryClaim(key, addr)
+	al, isNew, err := m.tryClaim(key, addr)
 	askedOwner := otherOwner(err)
 	if askedOwner.IsZero() {
 		return al, isNew, err
 	}
 
 	// Claim it again even if the request fails, because the grant may arrive through the owner's oplog.
-	requestErr := sp.requestFromOwner(ctx, peer.ID(askedOwner), addr.Addr())
-	al, isNew, err = sp.tryClaim(key, addr)
+	requestErr := m.requestFromOwner(ctx, peer.ID(askedOwner), addr.Addr())
+	al, isNew, err = m.tryClaim(key, addr)
 	owner := otherOwner(err)
 
 	switch {
 	case owner.IsZero():
 		return al, isNew, err
 	case ctx.Err() != nil:
-		pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), owner), addr.Addr())
-		return al, false, sp.explainTimeout(context.Cause(ctx), prefixes.Host(addr.Addr()), pending)
+		pending := fmt.Errorf("%s has not granted %v", hostLabel(m.mesh.State(), owner), addr.Addr())
+		return al, false, m.explainTimeout(context.Cause(ctx), prefixes.Host(addr.Addr()), pending)
 	case owner != askedOwner: // the address has moved, so the next attempt asks its new owner
 		return al, false, fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
 	}
@@ -75,8 +75,8 @@ func (sp *Manager) claimOrRequest(
 	if firstDeniedAt.IsZero() {
 		*firstDeniedAt = time.Now()
 	}
-	mayWait := time.Since(*firstDeniedAt) < meshTimeout(sp.mesh, ownerTimeout)
-	return al, false, sp.notGrantedError(owner, addr, requestErr, mayWait)
+	mayWait := time.Since(*firstDeniedAt) < meshTimeout(m.mesh, ownerTimeout)
+	return al, false, m.notGrantedError(owner, addr, requestErr, mayWait)
 }
 
 // otherOwner returns the host whose ownership of an address has made tryClaim fail. It returns zero after a success,
@@ -89,12 +89,12 @@ func otherOwner(claimErr error) (owner ipam.HostID) {
 }
 
 // requestFromOwner requests a single address from its owner. A nil error does not mean that it was granted.
-func (sp *Manager) requestFromOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
+func (m *Manager) requestFromOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
 	// The request may queue behind others. If it takes long, status shows it as waiting for an address.
-	slow := time.AfterFunc(roundTimeout, func() { sp.adjustWaiters(1, 0) })
+	slow := time.AfterFunc(roundTimeout, func() { m.adjustWaiters(1, 0) })
 	defer func() {
 		if !slow.Stop() {
-			sp.adjustWaiters(-1, 0)
+			m.adjustWaiters(-1, 0)
 		}
 	}()
 
@@ -102,9 +102,9 @@ func (sp *Manager) requestFromOwner(ctx context.Context, owner peer.ID, addr net
 	sent := false
 	call := func(ctx context.Context, id peer.ID) (bool, error) {
 		sent = true
-		return sp.requests.requestFrom(ctx, id, spaceRequest{prefixes.Host(addr), true})
+		return m.requests.requestFrom(ctx, id, spaceRequest{prefixes.Host(addr), true})
 	}
-	_, _, err := sp.requests.sendInTurn(ctx, owner, func() bool { return true }, call)
+	_, _, err := m.requests.sendInTurn(ctx, owner, func() bool { return true }, call)
 	if err == nil && !sent {
 		return errOwnerUnreachable
 	}
@@ -128,8 +128,8 @@ const ownerTimeout = 10 * time.Second
 
 // notGrantedError returns the error for a static IP that owner still has after this host has requested it. requestErr
 // is the result of requestFromOwner. If the request has failed and mayWait is set, the error is a retryable one.
-func (sp *Manager) notGrantedError(owner ipam.HostID, addr netip.Prefix, requestErr error, mayWait bool) error {
-	st := sp.mesh.State()
+func (m *Manager) notGrantedError(owner ipam.HostID, addr netip.Prefix, requestErr error, mayWait bool) error {
+	st := m.mesh.State()
 	host, _ := st.Host(peer.ID(owner))
 	msg := fmt.Sprintf("address %v belongs to %s", addr.Addr(), hostLabel(st, owner))
 	tip := "let weft choose: net:" + addr.Masked().String()
@@ -153,8 +153,8 @@ func (sp *Manager) notGrantedError(owner ipam.HostID, addr netip.Prefix, request
 	}
 
 	// The owner is down, so the operator may want to remove it.
-	if ring, err := sp.currentRing(); err == nil {
-		tip += "; or " + ring.reclaimHint([]ipam.HostID{owner}, sp.MayBeStale())
+	if ring, err := m.currentRing(); err == nil {
+		tip += "; or " + ring.reclaimHint([]ipam.HostID{owner}, m.MayBeStale())
 	}
 	return api.Conflict(tip, "%s, which is unreachable", msg)
 }
@@ -162,10 +162,10 @@ func (sp *Manager) notGrantedError(owner ipam.HostID, addr netip.Prefix, request
 // tryClaim makes one attempt to give a static IP to the container that key identifies. The bool is false if the
 // container had it already. Permanent errors get an HTTP status, and a hint if there is one. Errors that the caller can
 // overcome, by waiting or by asking the address's owner, are returned as they are.
-func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
-	sp.mu.Lock()
-	_, err := sp.allocatorLocked()
-	sp.mu.Unlock()
+func (m *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+	m.mu.Lock()
+	_, err := m.allocatorLocked()
+	m.mu.Unlock()
 	// Without an allocator, as while the mesh's range is unknown, the caller must wait. Report that first.
 	if err != nil {
 		return ipam.Allocation{}, false, err
@@ -173,14 +173,14 @@ func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, boo
 
 	// Refuse an address in one of the host's own networks, such as its LAN. This queries the kernel, so mu is not held,
 	// and the allocator must be fetched again afterwards.
-	if err := sp.opts.Overlaps(addr); err != nil {
+	if err := m.opts.Overlaps(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
 
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	alloc, err := sp.allocatorLocked()
+	alloc, err := m.allocatorLocked()
 	if err != nil {
 		return ipam.Allocation{}, false, err
 	}
@@ -195,7 +195,7 @@ func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, boo
 			HTTPStatus: http.StatusConflict,
 			HintText:   "`weft containers` shows which container uses each address",
 		}
-	case errors.As(err, &notOwned) && notOwned.Owner == sp.self():
+	case errors.As(err, &notOwned) && notOwned.Owner == m.self():
 		// This host has taken the address over from a dead host, but may not use it yet.
 		return al, false, api.Conflict(
 			"`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:"+

@@ -40,7 +40,7 @@ func (fullError) Unwrap() error { return ipam.ErrNoSpace }
 // error ends the wait, because no address can become available before ctx ends.
 //
 // A released address is on hold for ipam.Hold before it can be allocated again.
-func (sp *Manager) retryOrGiveUp(ctx context.Context, subnet netip.Prefix) error {
+func (m *Manager) retryOrGiveUp(ctx context.Context, subnet netip.Prefix) error {
 	keepWaiting := fullError{subnet}
 	deadline, hasDeadline := ctx.Deadline()
 	// After the wait, the allocation needs retryAllowance to notice the free address and store it.
@@ -53,7 +53,7 @@ func (sp *Manager) retryOrGiveUp(ctx context.Context, subnet netip.Prefix) error
 	}
 
 	// Ask the subnet's owners whether it really is full, and which hold ends first.
-	occupancy, isFull := sp.meshOccupancy(ctx, subnet)
+	occupancy, isFull := m.meshOccupancy(ctx, subnet)
 	heldAddr, heldFor := occupancy.Held, occupancy.For
 	switch {
 	case !isFull:
@@ -78,23 +78,23 @@ func (sp *Manager) retryOrGiveUp(ctx context.Context, subnet netip.Prefix) error
 //
 // isFull is true only if the replies account for the whole subnet. They do not while space is moving between hosts, or
 // an owner is unreachable or runs an earlier release.
-func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, isFull bool) {
-	ring, err := sp.currentRing()
+func (m *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, isFull bool) {
+	ring, err := m.currentRing()
 	if err != nil {
 		return total, false
 	}
-	if total, err = sp.ownOccupancy(subnet); err != nil {
+	if total, err = m.ownOccupancy(subnet); err != nil {
 		return total, false
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(m.mesh, requestTimeout))
 	defer cancel()
 	// The donors are the subnet's other owners.
-	for _, owner := range ring.ownership().Donors(sp.self(), subnet) {
-		if !sp.isReachable(peer.ID(owner)) {
+	for _, owner := range ring.ownership().Donors(m.self(), subnet) {
+		if !m.isReachable(peer.ID(owner)) {
 			return total, false
 		}
-		reply, err := sp.mesh.Call(ctx, peer.ID(owner), methodOccupancy, payload.EncodePrefix(subnet))
+		reply, err := m.mesh.Call(ctx, peer.ID(owner), methodOccupancy, payload.EncodePrefix(subnet))
 		if err != nil {
 			return total, false
 		}
@@ -115,23 +115,23 @@ func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (tota
 var errNotFull = errors.New("this host has a free address in the subnet")
 
 // ownOccupancy describes this host's part of a subnet. It fails if that has a free address, or may have one.
-func (sp *Manager) ownOccupancy(subnet netip.Prefix) (payload.Occupancy, error) {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
+func (m *Manager) ownOccupancy(subnet netip.Prefix) (payload.Occupancy, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	if err := sp.checkMayGrantLocked(); err != nil {
+	if err := m.checkMayGrantLocked(); err != nil {
 		return payload.Occupancy{}, err
 	}
-	ring, err := sp.syncAllocatorLocked()
+	ring, err := m.syncAllocatorLocked()
 	if err != nil {
 		return payload.Occupancy{}, err
 	}
-	if sp.alloc.HasFree(subnet) {
+	if m.alloc.HasFree(subnet) {
 		return payload.Occupancy{}, errNotFull
 	}
 
 	o := payload.Occupancy{Owned: uint32(prefixes.CountIn(subnet, ring.Ledger.Usable()...))}
-	if addr, at, held := sp.alloc.NextRelease(subnet); held {
+	if addr, at, held := m.alloc.NextRelease(subnet); held {
 		o.Held, o.For = addr, time.Until(at)
 	}
 	return o, nil

@@ -135,17 +135,17 @@ func (v *ringView) withoutBareRecords(env ipam.Inputs) []ipam.HostID {
 
 // adoptCheckpoint shuts out earlier releases once there is a checkpoint, which must precede any compaction. It logs
 // each checkpoint, because a forged one leaves no other trace. appendMu is held.
-func (sp *Manager) adoptCheckpoint(ring *ringView) error {
+func (m *Manager) adoptCheckpoint(ring *ringView) error {
 	base := ring.Ledger.Base()
-	if !ring.Ledger.HasCheckpoint() || base.Instance == sp.checkpointInstance.Load() {
+	if !ring.Ledger.HasCheckpoint() || base.Instance == m.checkpointInstance.Load() {
 		return nil
 	}
 
-	if err := sp.requireCheckpoints(); err != nil {
+	if err := m.requireCheckpoints(); err != nil {
 		return err
 	}
-	sp.checkpointInstance.Store(base.Instance)
-	sp.opts.Log.Info("following a checkpoint, which weft 0.10.0 and earlier cannot read",
+	m.checkpointInstance.Store(base.Instance)
+	m.opts.Log.Info("following a checkpoint, which weft 0.10.0 and earlier cannot read",
 		"instance", base.Instance, "voters", ring.labels(base.Voters))
 	return nil
 }
@@ -153,9 +153,9 @@ func (sp *Manager) adoptCheckpoint(ring *ringView) error {
 // prepareVotes shuts out earlier releases before this host accepts a checkpoint, because its vote may decide it.
 // Voters that were then rolled back could compact their oplogs for a plain base, and would go back to the
 // checkpoint at their next upgrade. appendMu is held.
-func (sp *Manager) prepareVotes(ring *ringView, facts []ipam.Fact) error {
+func (m *Manager) prepareVotes(ring *ringView, facts []ipam.Fact) error {
 	if ring.State.Genesis.AllowsCheckpoints() && slices.ContainsFunc(facts, acceptsCheckpoint) {
-		return sp.requireCheckpoints()
+		return m.requireCheckpoints()
 	}
 	return nil
 }
@@ -165,11 +165,11 @@ func acceptsCheckpoint(f ipam.Fact) bool {
 }
 
 // requireCheckpoints shuts out earlier releases, unless adoptCheckpoint has done so.
-func (sp *Manager) requireCheckpoints() error {
-	if sp.checkpointInstance.Load() > 0 {
+func (m *Manager) requireCheckpoints() error {
+	if m.checkpointInstance.Load() > 0 {
 		return nil
 	}
-	if err := sp.mesh.RequireCheckpoints(); err != nil {
+	if err := m.mesh.RequireCheckpoints(); err != nil {
 		return fmt.Errorf("record that the mesh needs this release: %w", err)
 	}
 	return nil

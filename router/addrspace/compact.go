@@ -27,7 +27,7 @@ const (
 //	compact   once no copy is missing, a later call rewrites the oplog without the obsolete entries
 //
 // The copies let a new host learn the owners from this oplog alone. appendMu is held.
-func (sp *Manager) compactOplog(ring *ringView) []oplog.Draft {
+func (m *Manager) compactOplog(ring *ringView) []oplog.Draft {
 	entries := countRingEntries(ring.State)
 	if ring.Ledger.Base() == nil || entries <= longLog {
 		return nil
@@ -49,10 +49,10 @@ func (sp *Manager) compactOplog(ring *ringView) []oplog.Draft {
 		return copies
 	}
 
-	if base := ring.Ledger.Base().Instance; sp.isCompactionDue(base, entries, obsolete) {
-		sp.compactedAt, sp.compactedBase = time.Now(), base
-		sp.opts.Log.Info("compacting the IPAM entries in this host's oplog", "entries", obsolete)
-		sp.mesh.Compact()
+	if base := ring.Ledger.Base().Instance; m.isCompactionDue(base, entries, obsolete) {
+		m.compactedAt, m.compactedBase = time.Now(), base
+		m.opts.Log.Info("compacting the IPAM entries in this host's oplog", "entries", obsolete)
+		m.mesh.Compact()
 	}
 	return nil
 }
@@ -69,9 +69,9 @@ func (v *ringView) countOwnObsolete() (n int) {
 
 // isCompactionDue limits compactions to one per compactInterval. A nearly full oplog may be compacted sooner, once for
 // each base. appendMu is held.
-func (sp *Manager) isCompactionDue(base uint32, entries, obsolete int) bool {
-	urgent := entries >= urgentLog && obsolete >= maxBatch && sp.compactedBase != base
-	return urgent || sp.compactedAt.IsZero() || time.Since(sp.compactedAt) >= compactInterval
+func (m *Manager) isCompactionDue(base uint32, entries, obsolete int) bool {
+	urgent := entries >= urgentLog && obsolete >= maxBatch && m.compactedBase != base
+	return urgent || m.compactedAt.IsZero() || time.Since(m.compactedAt) >= compactInterval
 }
 
 // missingBaseProofs returns the entries that this host must append before its oplog alone can show a new host the
@@ -128,13 +128,13 @@ func (v *ringView) missingBaseChunks() (drafts []oplog.Draft) {
 
 // Obsolete returns a predicate for the entries that a new epoch of this host's oplog can omit because the base
 // covers them. It returns nil if all entries are needed.
-func (sp *Manager) Obsolete() func(body []byte) bool {
-	ring, err := sp.currentRing()
+func (m *Manager) Obsolete() func(body []byte) bool {
+	ring, err := m.currentRing()
 	if err != nil || ring.Ledger.Base() == nil {
 		return nil
 	}
 	// Nothing is dropped for a checkpoint until adoptCheckpoint has shut out the releases that cannot read it.
-	if ring.Ledger.HasCheckpoint() && sp.checkpointInstance.Load() == 0 {
+	if ring.Ledger.HasCheckpoint() && m.checkpointInstance.Load() == 0 {
 		return nil
 	}
 

@@ -23,18 +23,18 @@ const (
 
 // expiredHostsLocked returns the ephemeral hosts that this host should remove now, longest absent first. mu is
 // held.
-func (sp *Manager) expiredHostsLocked(ring *ringView) (expired []mesh.Host) {
+func (m *Manager) expiredHostsLocked(ring *ringView) (expired []mesh.Host) {
 	// Only voters that are not ephemeral do this. Each reachable one waits longer than the one before it; see
 	// expiryStagger.
-	rank := slices.Index(ring.reachableVoters(), sp.self())
-	if rank < 0 || sp.opts.Ephemeral {
+	rank := slices.Index(ring.reachableVoters(), m.self())
+	if rank < 0 || m.opts.Ephemeral {
 		return nil
 	}
 
 	for _, h := range ring.State.Hosts {
 		timeout := h.Record.Ephemeral()
 		if timeout == 0 || ring.removed[ledgerID(h)] ||
-			sp.presence.downFor(h) < max(timeout, deadAfter)+time.Duration(rank)*expiryStagger {
+			m.presence.downFor(h) < max(timeout, deadAfter)+time.Duration(rank)*expiryStagger {
 			continue
 		}
 		// A host that was reset usually leaves nothing to take over.
@@ -44,19 +44,19 @@ func (sp *Manager) expiredHostsLocked(ring *ringView) (expired []mesh.Host) {
 	}
 
 	slices.SortStableFunc(expired,
-		func(x, y mesh.Host) int { return sp.presence.lastSeen(x.ID).Compare(sp.presence.lastSeen(y.ID)) })
+		func(x, y mesh.Host) int { return m.presence.lastSeen(x.ID).Compare(m.presence.lastSeen(y.ID)) })
 	return expired
 }
 
 // autoRemovalsLocked returns the expired hosts whose takeovers fit into this host's oplog, for ipam.Inputs.Expired. mu
 // is held.
-func (sp *Manager) autoRemovalsLocked(ring *ringView) (expired []ipam.HostID) {
+func (m *Manager) autoRemovalsLocked(ring *ringView) (expired []ipam.HostID) {
 	// The second half of the oplog is left to the operator, who may have to resolve what blocks the takeovers.
 	if ring.removalsThatFit(maxLogToAccept) == 0 {
 		return nil
 	}
 
-	for _, h := range sp.expiredHostsLocked(ring) {
+	for _, h := range m.expiredHostsLocked(ring) {
 		expired = append(expired, ledgerID(h))
 	}
 	if len(expired) == 0 {
@@ -64,44 +64,44 @@ func (sp *Manager) autoRemovalsLocked(ring *ringView) (expired []ipam.HostID) {
 	}
 
 	// The next voter removes the hosts that do not fit.
-	budget := sp.budgetLocked(ring)
+	budget := m.budgetLocked(ring)
 	return slices.DeleteFunc(expired, func(o ipam.HostID) bool { return !budget.fitsTakeover(o) })
 }
 
 // makeRoomForExpired opens a new epoch if an automatic removal does not fit, as ensureCapacity does for the operator.
 // appendMu is held.
-func (sp *Manager) makeRoomForExpired(ring *ringView) {
-	sp.mu.Lock()
-	expired := sp.expiredHostsLocked(ring)
-	sp.mu.Unlock()
-	if len(expired) == 0 || time.Since(sp.madeRoomAt) < compactInterval {
+func (m *Manager) makeRoomForExpired(ring *ringView) {
+	m.mu.Lock()
+	expired := m.expiredHostsLocked(ring)
+	m.mu.Unlock()
+	if len(expired) == 0 || time.Since(m.madeRoomAt) < compactInterval {
 		return
 	}
 
 	budget := ring.ownBudget()
 	if slices.ContainsFunc(expired, func(h mesh.Host) bool { return !budget.fitsTakeover(ledgerID(h)) }) {
-		sp.madeRoomAt = time.Now()
-		sp.mesh.Compact()
+		m.madeRoomAt = time.Now()
+		m.mesh.Compact()
 	}
 }
 
 // IsRemoved reports whether a host was removed, is not expected back, and has not confirmed since that it has
 // dropped its addresses. The host may be forgotten. It takes no lock.
-func (sp *Manager) IsRemoved(id peer.ID) bool {
-	ring := sp.cachedRing.Load()
+func (m *Manager) IsRemoved(id peer.ID) bool {
+	ring := m.cachedRing.Load()
 	return ring != nil && ring.removed[ipam.HostID(id)] && !ring.awaited[id]
 }
 
 // NoteContact records that a host has connected to the join port.
-func (sp *Manager) NoteContact(id peer.ID) {
-	if !sp.IsRemoved(id) {
+func (m *Manager) NoteContact(id peer.ID) {
+	if !m.IsRemoved(id) {
 		return
 	}
 
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	maps.DeleteFunc(sp.removedContactAt, func(_ peer.ID, at time.Time) bool { return time.Since(at) >= rejoinWindow })
-	sp.removedContactAt[id] = time.Now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	maps.DeleteFunc(m.removedContactAt, func(_ peer.ID, at time.Time) bool { return time.Since(at) >= rejoinWindow })
+	m.removedContactAt[id] = time.Now()
 }
 
 // RemovedHost is what a removed host may still do.
@@ -111,16 +111,16 @@ type RemovedHost struct {
 }
 
 // Removed returns those of the hosts for which IsRemoved is true.
-func (sp *Manager) Removed(hosts []mesh.Host) map[peer.ID]RemovedHost {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
+func (m *Manager) Removed(hosts []mesh.Host) map[peer.ID]RemovedHost {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	out := map[peer.ID]RemovedHost{}
 	for _, h := range hosts {
 		switch {
-		case h.Self || !sp.IsRemoved(h.ID):
-		case h.Liveness == mesh.Alive || time.Since(sp.removedContactAt[h.ID]) < rejoinWindow:
-			out[h.ID] = RemovedHost{true, sp.cachedRing.Load().Ledger.Regranted(ledgerID(h))}
+		case h.Self || !m.IsRemoved(h.ID):
+		case h.Liveness == mesh.Alive || time.Since(m.removedContactAt[h.ID]) < rejoinWindow:
+			out[h.ID] = RemovedHost{true, m.cachedRing.Load().Ledger.Regranted(ledgerID(h))}
 		default:
 			out[h.ID] = RemovedHost{}
 		}

@@ -131,9 +131,9 @@ func (p *presence) halfJoinedHosts(ring *ringView) (ids []peer.ID) {
 
 // forgottenStandIn returns a stand-in for a host without a record, and reports whether the ledger has its takeover or
 // assigns it space. The latter happens if a grant to the host arrives after it was forgotten.
-func (sp *Manager) forgottenStandIn(ring *ringView, id peer.ID) (mesh.Host, bool) {
+func (m *Manager) forgottenStandIn(ring *ringView, id peer.ID) (mesh.Host, bool) {
 	h := mesh.Host{ID: id, Liveness: mesh.Failed}
-	if sp.mesh.Keyring().HasEvicted(id) {
+	if m.mesh.Keyring().HasEvicted(id) {
 		h.Liveness = mesh.Evicted
 	}
 	return h, ring.removed[ipam.HostID(id)] || ring.Ledger.Owns(ipam.HostID(id))

@@ -23,10 +23,10 @@ import (
 //   - The recipient is removed while it still uses the addresses.
 
 // LastGrant returns the last grant that this host has made, for Options.LastGrant, or the zero value.
-func (sp *Manager) LastGrant() ipam.Grant {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	return sp.freshness.lastGrant
+func (m *Manager) LastGrant() ipam.Grant {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.freshness.lastGrant
 }
 
 // lacksLastGrant reports whether the state lacks the last grant, while its recipient may still know of it.
@@ -85,24 +85,24 @@ func (v *ringView) hasOwnGrant(g ipam.Grant) bool {
 
 // syncWithRecipient syncs with the recipient of a missing grant, if it is reachable. If it lacks the grant too, it has
 // never used that space.
-func (sp *Manager) syncWithRecipient(ctx context.Context) {
-	sp.mu.Lock()
-	needsSync := sp.refreshStalenessLocked() != "" && sp.freshness.lacksLastGrant()
-	to := peer.ID(sp.freshness.lastGrant.To)
-	sp.mu.Unlock()
-	if h, known := sp.mesh.State().Host(to); !needsSync || !known || h.Liveness != mesh.Alive {
+func (m *Manager) syncWithRecipient(ctx context.Context) {
+	m.mu.Lock()
+	needsSync := m.refreshStalenessLocked() != "" && m.freshness.lacksLastGrant()
+	to := peer.ID(m.freshness.lastGrant.To)
+	m.mu.Unlock()
+	if h, known := m.mesh.State().Host(to); !needsSync || !known || h.Liveness != mesh.Alive {
 		return
 	}
 
 	// The timeout is well below statefile.MaxPause. The next sync continues where this one stops.
 	ctx, cancel := context.WithTimeout(ctx, 2*pollInterval)
 	defer cancel()
-	if err := sp.mesh.Sync(ctx, to); err != nil {
-		sp.opts.Log.Debug("cannot sync with the recipient of the last grant; retrying", "peer", to.String(), "err", err)
+	if err := m.mesh.Sync(ctx, to); err != nil {
+		m.opts.Log.Debug("cannot sync with the recipient of the last grant; retrying", "peer", to.String(), "err", err)
 		return
 	}
 
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	sp.freshness.recipientSynced = true
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.freshness.recipientSynced = true
 }

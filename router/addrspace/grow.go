@@ -22,15 +22,15 @@ const (
 
 // gatherSpace keeps this host supplied with addresses, so that it can still allocate when other hosts are
 // unreachable. It requests a first grant whenever the host has no space, and more ahead of use.
-func (sp *Manager) gatherSpace(ctx context.Context) {
+func (m *Manager) gatherSpace(ctx context.Context) {
 	var state refillState
 	for {
 		pause := requestInterval
-		if ring, err := sp.currentRing(); hasSpace(ring, err) {
-			sp.refillStocks(ctx, ring, &state)
+		if ring, err := m.currentRing(); hasSpace(ring, err) {
+			m.refillStocks(ctx, ring, &state)
 			pause = growInterval(len(ring.State.Hosts))
 		} else {
-			sp.requestFirstGrant(ctx)
+			m.requestFirstGrant(ctx)
 		}
 		if wait.Sleep(ctx, pause) != nil {
 			return
@@ -48,14 +48,14 @@ var noSpace = netip.MustParsePrefix("255.255.255.254/31")
 //
 // A new mesh may still be waiting for all its configured hosts before it seeds the ring, that is, divides the range
 // between them. A request then gains no addresses, but tells the voters to go ahead with the hosts that they have.
-func (sp *Manager) requestFirstGrant(ctx context.Context) {
+func (m *Manager) requestFirstGrant(ctx context.Context) {
 	// The count is read first, so that obtainSpace notices a grant that arrives from here on.
-	grantsBefore := sp.requests.grantCount.Load()
-	sp.mu.Lock()
-	demand := sp.demand
-	sp.mu.Unlock()
+	grantsBefore := m.requests.grantCount.Load()
+	m.mu.Lock()
+	demand := m.demand
+	m.mu.Unlock()
 
-	ring, err := sp.currentRing()
+	ring, err := m.currentRing()
 	if err != nil || ring.hasUsableSpace() {
 		return
 	}
@@ -63,24 +63,24 @@ func (sp *Manager) requestFirstGrant(ctx context.Context) {
 	// The voters should give up on the missing hosts only once a caller here has waited for seedDelay.
 	seeded := ring.ownership().Seeded()
 	tooEarly := !seeded && !demand.isOverdue(time.Now())
-	if tooEarly || sp.checkMayAccept() != nil {
+	if tooEarly || m.checkMayAccept() != nil {
 		return
 	}
 
 	// The request is urgent only if a call of Prime is waiting. Allocations make their own requests.
-	req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: demand.primeCalls > 0}
+	req := spaceRequest{subnet: m.DefaultSubnet(), urgent: demand.primeCalls > 0}
 	if !seeded {
 		// The request is only a signal, so it names a subnet in which no host owns anything. A voter that has seeded
 		// the ring meanwhile would otherwise grant part of its share.
 		req.subnet = noSpace
 	}
-	sp.tryObtainSpace(ctx, req, grantsBefore)
+	m.tryObtainSpace(ctx, req, grantsBefore)
 }
 
 // tryObtainSpace is requester.obtainSpace for callers that try again anyway, so a failure is only logged.
-func (sp *Manager) tryObtainSpace(ctx context.Context, req spaceRequest, grantsBefore uint64) {
-	if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
-		sp.opts.Log.Debug("cannot obtain address space", "err", err)
+func (m *Manager) tryObtainSpace(ctx context.Context, req spaceRequest, grantsBefore uint64) {
+	if _, err := m.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
+		m.opts.Log.Debug("cannot obtain address space", "err", err)
 	}
 }
 
@@ -126,16 +126,16 @@ type refillBackoff struct {
 //	ForReserve   the host keeps spare addresses for the other hosts
 //
 // Each low stock is refilled, unless it is backing off after a refusal. state carries the backoffs from call to call.
-func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
+func (m *Manager) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
 	// A keeper is one of the few hosts that also stock a reserve for the others. That changes only with the ring.
 	if state.view != ring {
-		state.view, state.isKeeper = ring, ring.isKeeper(sp.opts.ID)
+		state.view, state.isKeeper = ring, ring.isKeeper(m.opts.ID)
 	}
-	sp.updateLowStocks(state)
+	m.updateLowStocks(state)
 
 	// The map is rebuilt, so that a stock loses its backoff once it is no longer low.
 	backoffs := map[ipam.Preallocation]refillBackoff{}
-	reachable := func(o ipam.HostID) bool { return sp.isReachable(peer.ID(o)) }
+	reachable := func(o ipam.HostID) bool { return m.isReachable(peer.ID(o)) }
 	for _, stock := range state.lowStocks {
 		backoff := state.backoffs[stock.Preallocation]
 
@@ -144,8 +144,8 @@ func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refi
 		// returns.
 		hasSupplier := stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
 		isDue := hasSupplier && !time.Now().Before(backoff.notBefore)
-		if isDue && sp.checkMayAccept() == nil && ctx.Err() == nil {
-			if refused := sp.refillStock(ctx, stock.Preallocation); refused {
+		if isDue && m.checkMayAccept() == nil && ctx.Err() == nil {
+			if refused := m.refillStock(ctx, stock.Preallocation); refused {
 				backoff.delay = min(max(2*backoff.delay, requestInterval), maxRefillBackoff)
 				backoff.notBefore = time.Now().Add(backoff.delay)
 			}
@@ -158,14 +158,14 @@ func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refi
 // updateLowStocks lists in state.lowStocks the stocks that need a refill. A stock (ipam.Preallocation) is the supply of
 // free addresses that this host maintains in one subnet. Which stocks it has depends on its Docker networks, and on
 // whether it keeps reserves for other hosts (state.isKeeper). The list stays as it is while there is no allocator.
-func (sp *Manager) updateLowStocks(state *refillState) {
-	networks := sp.opts.State.Subnets().Local
+func (m *Manager) updateLowStocks(state *refillState) {
+	networks := m.opts.State.Subnets().Local
 
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	ring, err := sp.syncAllocatorLocked()
-	if err != nil || sp.alloc == nil {
+	ring, err := m.syncAllocatorLocked()
+	if err != nil || m.alloc == nil {
 		return
 	}
 
@@ -173,9 +173,9 @@ func (sp *Manager) updateLowStocks(state *refillState) {
 	// of taken addresses stay the same.
 	inputs := stockInputs{
 		ledger:    ring.Ledger,
-		stocks:    sp.alloc.Preallocations(state.isKeeper, networks),
-		inUse:     sp.alloc.InUse(),
-		addrCount: len(sp.alloc.All()) + len(sp.alloc.Held()), // allocated, or released but not free yet
+		stocks:    m.alloc.Preallocations(state.isKeeper, networks),
+		inUse:     m.alloc.InUse(),
+		addrCount: len(m.alloc.All()) + len(m.alloc.Held()), // allocated, or released but not free yet
 	}
 	if inputs.equal(state.lastInputs) {
 		return
@@ -183,26 +183,26 @@ func (sp *Manager) updateLowStocks(state *refillState) {
 
 	state.lastInputs, state.lowStocks = inputs, nil
 	for _, s := range inputs.stocks {
-		if sp.alloc.NeedsRefill(s) {
-			state.lowStocks = append(state.lowStocks, lowStock{s, sp.alloc.Suppliers(s)})
+		if m.alloc.NeedsRefill(s) {
+			state.lowStocks = append(state.lowStocks, lowStock{s, m.alloc.Suppliers(s)})
 		}
 	}
 }
 
 // refillStock requests space until a stock of free addresses is no longer low, for at most maxGrantAttempts grants. It
 // reports whether the caller should back off, because an attempt has brought nothing.
-func (sp *Manager) refillStock(ctx context.Context, stock ipam.Preallocation) (backOff bool) {
+func (m *Manager) refillStock(ctx context.Context, stock ipam.Preallocation) (backOff bool) {
 	for range maxGrantAttempts {
-		granted, hasSupplier, err := sp.requestForStock(ctx, stock)
+		granted, hasSupplier, err := m.requestForStock(ctx, stock)
 		if err != nil && ctx.Err() == nil {
-			sp.opts.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)
+			m.opts.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)
 		}
 
 		// Without a reachable supplier, there is no backoff, so that the stock is filled as soon as one returns.
 		if !granted {
 			return hasSupplier
 		}
-		if !sp.isStockLow(stock) {
+		if !m.isStockLow(stock) {
 			break
 		}
 	}
@@ -211,37 +211,37 @@ func (sp *Manager) refillStock(ctx context.Context, stock ipam.Preallocation) (b
 
 // requestForStock makes one attempt to obtain space for a stock. Growth in a subnet in which this host allocates is an
 // ordinary request, and the other stocks have their own suppliers.
-func (sp *Manager) requestForStock(
+func (m *Manager) requestForStock(
 	ctx context.Context, stock ipam.Preallocation,
 ) (granted, hasSupplier bool, err error) {
 	if stock.Purpose != ipam.ForGrowth {
-		return sp.requestFromSuppliers(ctx, stock)
+		return m.requestFromSuppliers(ctx, stock)
 	}
 
 	// A reserve may have supplied it meanwhile. The caller then backs off, which is harmless: refillStocks drops the
 	// backoff of a stock that is no longer low.
-	grantsBefore := sp.requests.grantCount.Load()
-	if !sp.isStockLow(stock) {
+	grantsBefore := m.requests.grantCount.Load()
+	if !m.isStockLow(stock) {
 		return false, true, nil
 	}
-	granted, err = sp.requests.obtainSpace(ctx, spaceRequest{subnet: stock.Subnet}, grantsBefore)
+	granted, err = m.requests.obtainSpace(ctx, spaceRequest{subnet: stock.Subnet}, grantsBefore)
 	return granted, true, err
 }
 
 // isStockLow reports whether a stock lacks addresses now. The allocator must exist.
-func (sp *Manager) isStockLow(s ipam.Preallocation) bool {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	_, err := sp.syncAllocatorLocked()
-	return err == nil && sp.alloc.NeedsRefill(s)
+func (m *Manager) isStockLow(s ipam.Preallocation) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_, err := m.syncAllocatorLocked()
+	return err == nil && m.alloc.NeedsRefill(s)
 }
 
 // subnetUsage returns the allocator's usage of its subnets; nil while there is no allocator.
-func (sp *Manager) subnetUsage() []ipam.Usage {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	if _, err := sp.syncAllocatorLocked(); err != nil || sp.alloc == nil {
+func (m *Manager) subnetUsage() []ipam.Usage {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, err := m.syncAllocatorLocked(); err != nil || m.alloc == nil {
 		return nil
 	}
-	return sp.alloc.Usage()
+	return m.alloc.Usage()
 }

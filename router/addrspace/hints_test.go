@@ -24,7 +24,7 @@ import (
 // These tests run the advice for long outages in virtual time. See integration/hints_test.go for the others.
 
 // tryRmpeer runs the first `weft rmpeer` command in a hint, through the calls that the API makes for it.
-func (sp *Manager) tryRmpeer(ctx context.Context, hint string) error {
+func (m *Manager) tryRmpeer(ctx context.Context, hint string) error {
 	command := regexp.MustCompile("weft rmpeer( [^`;]+)").FindStringSubmatch(hint)
 	if command == nil {
 		return errors.New("the hint has no such command")
@@ -39,7 +39,7 @@ func (sp *Manager) tryRmpeer(ctx context.Context, hint string) error {
 	}
 
 	if *dead {
-		out, err := sp.RemoveDead(ctx, *olderThan, *force)
+		out, err := m.RemoveDead(ctx, *olderThan, *force)
 		if out.Error != "" {
 			return errors.New(out.Error)
 		}
@@ -53,7 +53,7 @@ func (sp *Manager) tryRmpeer(ctx context.Context, hint string) error {
 		var wg sync.WaitGroup
 		for i, name := range names {
 			if round == 0 || errs[i] != nil {
-				wg.Go(func() { _, errs[i] = sp.RemovePeer(ctx, name, *force) })
+				wg.Go(func() { _, errs[i] = m.RemovePeer(ctx, name, *force) })
 			}
 			if *force {
 				wg.Wait()

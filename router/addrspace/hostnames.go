@@ -82,8 +82,8 @@ func (v *ringView) findHost(st *mesh.State, name string) (mesh.Host, error) {
 }
 
 // Arguments is mesh.State.CLINamer for the names that Find resolves.
-func (sp *Manager) Arguments(st *mesh.State) func(peer.ID) string {
-	return sp.cachedRing.Load().withoutReplaced(st).CLINamer()
+func (m *Manager) Arguments(st *mesh.State) func(peer.ID) string {
+	return m.cachedRing.Load().withoutReplaced(st).CLINamer()
 }
 
 // hostArgument names a host in the command of a hint.

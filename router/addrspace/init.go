@@ -131,14 +131,14 @@ func (in Init) mismatchNotice(l *ipam.Ledger) string {
 // address owners, if there is none yet.
 //
 // It must not lock mu or appendMu, because the mesh may call it with its own lock held.
-func (sp *Manager) FullState() (drafts []oplog.Draft) {
-	st := sp.mesh.State()
+func (m *Manager) FullState() (drafts []oplog.Draft) {
+	st := m.mesh.State()
 	// Only the bootstrap host initializes the ring, and only if its oplog has no such entry yet.
 	skipInit := st.Genesis.Creator != st.Self
 	for _, e := range st.Logs[st.Self] {
 		if e.Kind == oplog.KindIPAM {
 			drafts = append(drafts, oplog.Draft{Kind: e.Kind, Payload: e.Payload})
-			skipInit = skipInit || initializesRing(e, sp.opts.MeshID)
+			skipInit = skipInit || initializesRing(e, m.opts.MeshID)
 		}
 	}
 	if skipInit {
@@ -146,7 +146,7 @@ func (sp *Manager) FullState() (drafts []oplog.Draft) {
 	}
 
 	// This host may have lost its oplog. If the others' show that it has initialized the ring, it must not do so again.
-	if ring, err := sp.currentRing(); err == nil {
+	if ring, err := m.currentRing(); err == nil {
 		if seedCount, _ := ring.Ledger.SeedConfig(); ring.ownership().Seeded() || seedCount > 0 {
 			return drafts
 		}
@@ -154,11 +154,11 @@ func (sp *Manager) FullState() (drafts []oplog.Draft) {
 
 	// By default, it takes the whole range. With --ipalloc-init, it announces how the range is to be divided instead.
 	body, err := payload.EncodeGrant(ipam.Seed(st.Genesis.Range, ipam.HostID(st.Self)))
-	if f := sp.opts.Init.initFact(st.Self); f != nil {
+	if f := m.opts.Init.initFact(st.Self); f != nil {
 		body, err = payload.EncodeFact(*f)
 	}
 	if err != nil {
-		sp.opts.Log.Error("cannot encode the initial IPAM entry", "err", err)
+		m.opts.Log.Error("cannot encode the initial IPAM entry", "err", err)
 		return drafts
 	}
 	return append(drafts, ipamDraft(body))

@@ -14,24 +14,24 @@ import (
 )
 
 // Report returns the data for `weft status ipam`.
-func (sp *Manager) Report() *report.IPAM { return sp.buildReport(sp.currentRing()) }
+func (m *Manager) Report() *report.IPAM { return m.buildReport(m.currentRing()) }
 
 // buildReport returns the data for `weft status ipam`. It takes both results of currentRing, because there is a status
 // even if that has failed: ringErr means that this host does not know the mesh's range yet.
-func (sp *Manager) buildReport(ring *ringView, ringErr error) *report.IPAM {
+func (m *Manager) buildReport(ring *ringView, ringErr error) *report.IPAM {
 	rep := &report.IPAM{}
-	if subnet := sp.DefaultSubnet(); subnet.IsValid() {
+	if subnet := m.DefaultSubnet(); subnet.IsValid() {
 		rep.DefaultSubnet = subnet.String()
 	}
 
-	in := sp.localStatus()
+	in := m.localStatus()
 	rep.RangesToHandOver = in.blocksToHandOver
 	if ringErr == nil {
-		sp.describeRing(rep, ring, in.activeAddrs)
+		m.describeRing(rep, ring, in.activeAddrs)
 	}
 
 	switch {
-	case sp.opts.Off && !in.waiting: // such a host still claims static IPs, and has the usual states meanwhile
+	case m.opts.Off && !in.waiting: // such a host still claims static IPs, and has the usual states meanwhile
 		rep.SetState(report.IPAMState{Code: report.IPAMOff, Message: "off (launched with an empty --ipalloc-range)"})
 	case ringErr != nil:
 		state := awaitingBootstrap
@@ -41,38 +41,38 @@ func (sp *Manager) buildReport(ring *ringView, ringErr error) *report.IPAM {
 		rep.SetState(state)
 	default:
 		ownership := ring.ownership()
-		in.hasSpace = len(ownership.Owned(sp.self())) > 0 && ring.hasUsableSpace()
-		in.otherReachable = slices.ContainsFunc(ownership.Donors(sp.self(), ownership.Whole()), ring.reachable)
-		in.ownersBlockage = sp.ownersBlockage(ring, in.awaitedSubnets)
-		rep.SetState(in.ipamState(ring, sp.opts.Init))
+		in.hasSpace = len(ownership.Owned(m.self())) > 0 && ring.hasUsableSpace()
+		in.otherReachable = slices.ContainsFunc(ownership.Donors(m.self(), ownership.Whole()), ring.reachable)
+		in.ownersBlockage = m.ownersBlockage(ring, in.awaitedSubnets)
+		rep.SetState(in.ipamState(ring, m.opts.Init))
 	}
 	return rep
 }
 
 // localStatus returns the inputs to the status that mu guards. They are copied in one step, to be consistent.
-func (sp *Manager) localStatus() (in statusInputs) {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
+func (m *Manager) localStatus() (in statusInputs) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	in.waiting, in.priming = sp.demand.allocCalls > 0, sp.demand.primeCalls > 0
-	in.staleBlockage = sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
-	in.adoptionErr = sp.adoptionErr
-	in.blocksToHandOver = sp.blocksToHandOver
-	in.awaitedSubnets = slices.Clone(sp.demand.subnets)
-	if sp.alloc != nil {
+	in.waiting, in.priming = m.demand.allocCalls > 0, m.demand.primeCalls > 0
+	in.staleBlockage = m.freshness.allocationBlockage(m.refreshStalenessLocked())
+	in.adoptionErr = m.adoptionErr
+	in.blocksToHandOver = m.blocksToHandOver
+	in.awaitedSubnets = slices.Clone(m.demand.subnets)
+	if m.alloc != nil {
 		if in.waiting {
-			in.keptFor = sp.alloc.SubnetsWithLastFree()
+			in.keptFor = m.alloc.SubnetsWithLastFree()
 		}
-		in.activeAddrs = len(sp.alloc.All())
+		in.activeAddrs = len(m.alloc.All())
 	}
 	return in
 }
 
 // describeRing fills in the parts of rep that describe the whole mesh. activeAddrs is the number of addresses that this
 // host has allocated.
-func (sp *Manager) describeRing(rep *report.IPAM, ring *ringView, activeAddrs int) {
+func (m *Manager) describeRing(rep *report.IPAM, ring *ringView, activeAddrs int) {
 	rep.Range = ring.ownership().Whole().String()
-	rep.Checkpoint = sp.checkpointInstance.Load()
+	rep.Checkpoint = m.checkpointInstance.Load()
 	for _, o := range ring.Ledger.Voters() { // the API calls them electors
 		rep.Electors = append(rep.Electors, ring.label(o))
 	}
@@ -87,7 +87,7 @@ func (sp *Manager) describeRing(rep *report.IPAM, ring *ringView, activeAddrs in
 			Active:    -1, // unknown for other hosts
 			Reachable: ring.reachable(share.Owner),
 		}
-		if share.Owner == sp.self() {
+		if share.Owner == m.self() {
 			owner.Active = activeAddrs
 		}
 		rep.Owners = append(rep.Owners, owner)

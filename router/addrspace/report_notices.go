@@ -15,47 +15,47 @@ import (
 // Notices returns what the operator should know about this host's part of the range. shown
 // returns a container's display name. recovery returns the hint for an address that a takeover has cost a local
 // workload, which depends on the kind of workload, or "" if the loss needs no notice.
-func (sp *Manager) Notices(shown func(container string) string, recovery func(ipam.Allocation) string) []report.Notice {
-	ring, err := sp.currentRing()
+func (m *Manager) Notices(shown func(container string) string, recovery func(ipam.Allocation) string) []report.Notice {
+	ring, err := m.currentRing()
 	if err != nil {
 		return nil
 	}
 
-	sp.mu.Lock()
-	blocked := sp.blockageNoticesLocked()
-	env := sp.envLocked(ring)
-	sp.mu.Unlock()
+	m.mu.Lock()
+	blocked := m.blockageNoticesLocked()
+	env := m.envLocked(ring)
+	m.mu.Unlock()
 
 	return slices.Concat(
-		sp.setupNotices(ring),
+		m.setupNotices(ring),
 		blocked,
-		sp.lostAddrNotices(ring, shown, recovery),
+		m.lostAddrNotices(ring, shown, recovery),
 		ring.orphanNotices(env),
 		ring.pendingNotices(env),
-		sp.riskNotices(ring, env),
+		m.riskNotices(ring, env),
 	)
 }
 
 // setupNotices reports the settings of this host that differ from the mesh's, and a corrupt state file.
-func (sp *Manager) setupNotices(ring *ringView) (out report.NoticeList) {
+func (m *Manager) setupNotices(ring *ringView) (out report.NoticeList) {
 	st := ring.State
-	if mismatch := sp.opts.Init.mismatchNotice(ring.Ledger); mismatch != "" && st.Genesis.Creator != st.Self {
+	if mismatch := m.opts.Init.mismatchNotice(ring.Ledger); mismatch != "" && st.Genesis.Creator != st.Self {
 		out.Add(report.NoticeIPAMInitIgnored, mismatch, "")
 	}
-	if own := sp.DefaultSubnet(); own != st.Genesis.Subnet {
+	if own := m.DefaultSubnet(); own != st.Genesis.Subnet {
 		out.Add(report.NoticeDefaultSubnet,
 			fmt.Sprintf("this host's default subnet %v differs from the mesh's, %v, "+
 				"so its workloads there may not reach those of other hosts", own, st.Genesis.Subnet),
 			"remove the setting from /etc/default/weft or the router's environment, if it is there, and run "+
 				"`weft set --reset ipalloc-default-subnet`; workloads keep their subnet until you reconnect them")
 	}
-	if corruption := sp.freshness.corruptionMessage(); corruption != "" {
+	if corruption := m.freshness.corruptionMessage(); corruption != "" {
 		message := corruption +
 			": this host recovers its ranges from its peers, and its containers keep their addresses; " +
 			advice.StateLoss
 		hint := ""
 		// There is nothing to restore once the operator has deleted the file that was set aside.
-		if restore := statefile.RestoreTip(sp.opts.StateDir); restore != "" {
+		if restore := statefile.RestoreTip(m.opts.StateDir); restore != "" {
 			message += "; a restore recovers whatever is still readable in the file, if anything"
 			// The hint relaunches the router even if nothing is readable.
 			hint = "weft stop && " + restore + "; weft start"
@@ -66,15 +66,15 @@ func (sp *Manager) setupNotices(ring *ringView) (out report.NoticeList) {
 }
 
 // blockageNoticesLocked reports why this host allocates nothing, or cannot change the ring. mu is held.
-func (sp *Manager) blockageNoticesLocked() (out report.NoticeList) {
-	if sp.adoptionErr != nil {
+func (m *Manager) blockageNoticesLocked() (out report.NoticeList) {
+	if m.adoptionErr != nil {
 		out = append(out,
-			report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", sp.adoptionErr))
+			report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", m.adoptionErr))
 	}
 
 	// Staleness need not stop allocations, but it always stops grants and votes.
-	staleness := sp.refreshStalenessLocked()
-	if stale := sp.freshness.allocationBlockage(staleness); stale != (blockage{}) {
+	staleness := m.refreshStalenessLocked()
+	if stale := m.freshness.allocationBlockage(staleness); stale != (blockage{}) {
 		out.Add(report.NoticeStateStale,
 			"this host's state may be stale, so it allocates no addresses: "+stale.reason, stale.hint)
 	} else if staleness != "" {
@@ -87,10 +87,10 @@ func (sp *Manager) blockageNoticesLocked() (out report.NoticeList) {
 }
 
 // lostAddrNotices reports the local workloads whose addresses now belong to another host.
-func (sp *Manager) lostAddrNotices(
+func (m *Manager) lostAddrNotices(
 	ring *ringView, shown func(container string) string, recovery func(ipam.Allocation) string,
 ) (out report.NoticeList) {
-	for _, lost := range sp.UnusableAddrs().Lost {
+	for _, lost := range m.UnusableAddrs().Lost {
 		hint := recovery(lost)
 		if hint == "" {
 			continue

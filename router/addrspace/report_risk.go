@@ -59,22 +59,22 @@ func (v *ringView) removeNamed(absent ...ipam.HostID) string {
 }
 
 // riskNotices warns when absent hosts endanger the quorum or the supply of addresses.
-func (sp *Manager) riskNotices(ring *ringView, env ipam.Inputs) []report.Notice {
+func (m *Manager) riskNotices(ring *ringView, env ipam.Inputs) []report.Notice {
 	if !ring.ownership().Seeded() {
 		return nil
 	}
 
 	out := slices.Concat(
 		ring.quorumNotice(env),
-		ring.spaceNotice(env, sp.subnetUsage(), sp.opts.Off),
+		ring.spaceNotice(env, m.subnetUsage(), m.opts.Off),
 		ring.limitNotices(env),
 		ring.blockNotices(env),
 		ring.roomNotice(env),
 	)
 
-	sp.mu.Lock()
-	dead := len(sp.deadHostsLocked(ring, time.Hour))
-	sp.mu.Unlock()
+	m.mu.Lock()
+	dead := len(m.deadHostsLocked(ring, time.Hour))
+	m.mu.Unlock()
 
 	if dead >= manyDead {
 		out.Add(report.NoticeDeadHosts,

@@ -35,14 +35,14 @@ func (v *ringView) isKeeper(id peer.ID) bool {
 
 // grantReserve grants a keeper a reserve in a subnet. Hosts that join together may all consider themselves keepers at
 // first, so the donor's view decides.
-func (sp *Manager) grantReserve(to peer.ID, subnet netip.Prefix) ([]byte, error) {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
+func (m *Manager) grantReserve(to peer.ID, subnet netip.Prefix) ([]byte, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	if err := sp.checkMayGrantLocked(); err != nil {
+	if err := m.checkMayGrantLocked(); err != nil {
 		return nil, err
 	}
-	ring, err := sp.syncAllocatorLocked()
+	ring, err := m.syncAllocatorLocked()
 	switch {
 	case err != nil:
 		return nil, err
@@ -52,7 +52,7 @@ func (sp *Manager) grantReserve(to peer.ID, subnet netip.Prefix) ([]byte, error)
 		return nil, errRingLogFull
 	}
 
-	return sp.writeGrantsLocked(ring, to, ring.Ledger.DonateReserve(ipam.HostID(to), sp.alloc, subnet))
+	return m.writeGrantsLocked(ring, to, ring.Ledger.DonateReserve(ipam.HostID(to), m.alloc, subnet))
 }
 
 // requestFromSuppliers requests addresses that no container needs yet, from the largest reachable owners of the stock's
@@ -61,21 +61,21 @@ func (sp *Manager) grantReserve(to peer.ID, subnet netip.Prefix) ([]byte, error)
 //
 // If it gets none, mayBackOff says whether the caller should pause before the next attempt. It is false if there was no
 // host to ask, so that the stock is filled as soon as one returns.
-func (sp *Manager) requestFromSuppliers(
+func (m *Manager) requestFromSuppliers(
 	ctx context.Context, stock ipam.Preallocation,
 ) (got, mayBackOff bool, err error) {
 	// Each grant takes room in the oplog. Leave the last of that room to containers that are waiting.
-	if countRingEntries(sp.mesh.State()) > maxLogToSpread {
+	if countRingEntries(m.mesh.State()) > maxLogToSpread {
 		return false, true, errRingLogFull
 	}
 
-	sp.mu.Lock()
-	owners := sp.alloc.Suppliers(stock)
-	sp.mu.Unlock()
+	m.mu.Lock()
+	owners := m.alloc.Suppliers(stock)
+	m.mu.Unlock()
 
 	var ids []peer.ID
 	for _, o := range owners {
-		if len(ids) < maxSuppliers && sp.isReachable(peer.ID(o)) {
+		if len(ids) < maxSuppliers && m.isReachable(peer.ID(o)) {
 			ids = append(ids, peer.ID(o))
 		}
 	}
@@ -84,21 +84,21 @@ func (sp *Manager) requestFromSuppliers(
 	if stock.Purpose == ipam.ForReserve {
 		method = methodReserve
 	}
-	got, err = sp.requests.tryEach(ctx, ids, func() bool { return sp.isStockLow(stock) },
+	got, err = m.requests.tryEach(ctx, ids, func() bool { return m.isStockLow(stock) },
 		func(ctx context.Context, id peer.ID) (bool, error) {
-			return sp.requestSpace(ctx, id, method, stock.Subnet)
+			return m.requestSpace(ctx, id, method, stock.Subnet)
 		})
 	return got, len(ids) > 0, err
 }
 
 // Responds reports whether a host answers a call now. Failure detection takes seconds, which is too long for a
 // choice that is permanent, such as that of a new network's subnet.
-func (sp *Manager) Responds(id peer.ID) bool {
-	if !sp.isReachable(id) {
+func (m *Manager) Responds(id peer.ID) bool {
+	if !m.isReachable(id) {
 		return false
 	}
 
-	err := sp.callPeer(context.Background(), requestTimeout, id, methodPing, nil)
+	err := m.callPeer(context.Background(), requestTimeout, id, methodPing, nil)
 	// An older release refuses the call, which is an answer too.
 	_, refused := errors.AsType[*mesh.CallError](err)
 	return err == nil || refused

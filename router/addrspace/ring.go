@@ -61,9 +61,9 @@ func (v *ringView) wasReset(id peer.ID) bool { return v.Folded.Gone[id] }
 // currentRing returns who owns which addresses in the newest state of the mesh, which may be ahead of the last
 // reconciliation. The result is cached and shared, so the caller must not modify it. It returns ipam.ErrNotReady until
 // this host knows the mesh's address range.
-func (sp *Manager) currentRing() (*ringView, error) {
-	state := sp.mesh.State()
-	cached := sp.cachedRing.Load()
+func (m *Manager) currentRing() (*ringView, error) {
+	state := m.mesh.State()
+	cached := m.cachedRing.Load()
 
 	var ring *ringView
 	switch {
@@ -74,24 +74,24 @@ func (sp *Manager) currentRing() (*ringView, error) {
 		ring = new(*cached)
 		ring.State = state
 	case state.Genesis.Range.IsValid():
-		ring = sp.computeRing(state)
+		ring = m.computeRing(state)
 	default:
 		return nil, ipam.ErrNotReady
 	}
 
 	// Which removed hosts are still expected back depends on the hosts' records too, so it is never reused.
 	ring.awaited = ring.awaitedHosts()
-	sp.cachedRing.Store(ring)
+	m.cachedRing.Store(ring)
 	return ring, nil
 }
 
 // awaitRing calls done with the newest ring after each reconciliation, until it returns true, ctx ends or the timeout
 // has passed. It returns the last ring that it has seen, or else the given one.
-func (sp *Manager) awaitRing(
+func (m *Manager) awaitRing(
 	ctx context.Context, timeout time.Duration, ring *ringView, done func(*ringView) bool,
 ) (*ringView, error) {
-	err := sp.awaitCondition(ctx, timeout, func() bool {
-		if latest, err := sp.currentRing(); err == nil {
+	err := m.awaitCondition(ctx, timeout, func() bool {
+		if latest, err := m.currentRing(); err == nil {
 			ring = latest
 		}
 		return done(ring)
@@ -100,13 +100,13 @@ func (sp *Manager) awaitRing(
 }
 
 // computeRing parses the oplogs of all hosts in state, and derives all of a ringView from them except awaited.
-func (sp *Manager) computeRing(state *mesh.State) *ringView {
-	ring := &ringView{State: state, Folded: payload.Fold(state, sp.opts.MeshID, &sp.factCache), meshID: sp.opts.MeshID}
+func (m *Manager) computeRing(state *mesh.State) *ringView {
+	ring := &ringView{State: state, Folded: payload.Fold(state, m.opts.MeshID, &m.factCache), meshID: m.opts.MeshID}
 
 	// A mesh that release 0.11.0 or later has created may use checkpoints, snapshots that discard old history.
 	allowsCheckpoints := state.Genesis.AllowsCheckpoints()
 	ring.Ledger = ipam.NewLedger(ipam.LedgerConfig{
-		Self:             sp.self(),
+		Self:             m.self(),
 		Creator:          ipam.HostID(state.Genesis.Creator),
 		Range:            state.Genesis.Range,
 		AllowCheckpoints: allowsCheckpoints,
@@ -117,7 +117,7 @@ func (sp *Manager) computeRing(state *mesh.State) *ringView {
 	// A checkpoint is due once former hosts have left too much history behind, which these two measure.
 	if allowsCheckpoints {
 		ring.formerVoters = ring.countFormerVoters()
-		ring.worn = ring.isWorn(sp.checkpointPolicy.firstAt)
+		ring.worn = ring.isWorn(m.checkpointPolicy.firstAt)
 	}
 	return ring
 }
@@ -162,8 +162,8 @@ var (
 
 // IsRequired reports whether a departed host's oplog must be kept, because the host still owns addresses, is a
 // voter, or has a takeover to complete. After `weft rmpeer`, the oplog can be deleted.
-func (sp *Manager) IsRequired(id peer.ID) bool {
-	ring := sp.cachedRing.Load()
+func (m *Manager) IsRequired(id peer.ID) bool {
+	ring := m.cachedRing.Load()
 	if ring == nil {
 		return true // nothing is known yet
 	}

@@ -53,16 +53,16 @@ type DeadHost struct {
 
 // DeadHosts returns the hosts that have been failed for olderThan, which is at least MinAbsence. Hosts
 // that announced a stop are not among them. Voters come first, because removing them protects the quorum.
-func (sp *Manager) DeadHosts(olderThan time.Duration) ([]DeadHost, error) {
-	ring, err := sp.currentRing()
+func (m *Manager) DeadHosts(olderThan time.Duration) ([]DeadHost, error) {
+	ring, err := m.currentRing()
 	if err != nil {
 		return nil, errNotJoined
 	}
 
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	sp.presence.recordLiveness(ring.State)
-	return sp.deadHostsLocked(ring, olderThan), nil
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.presence.recordLiveness(ring.State)
+	return m.deadHostsLocked(ring, olderThan), nil
 }
 
 // hasFailed reports whether a host is absent without having been stopped, reset or evicted.
@@ -74,12 +74,12 @@ func (v *ringView) hasFailed(h mesh.Host) bool {
 // deadHostsLocked returns the hosts that have been down for olderThan, and at least for deadAfter. It leaves out those
 // that were stopped, reset, evicted or already removed. Voters come first, because removing them protects the quorum.
 // The others follow, the longest absent first. mu is held.
-func (sp *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []DeadHost {
+func (m *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []DeadHost {
 	// The lists are not nil, so that an empty result is [] in JSON.
 	voters, others := []DeadHost{}, []DeadHost{}
 	voterSet := ring.Ledger.Voters()
 	for _, h := range ring.State.Hosts {
-		o, absence := ledgerID(h), sp.presence.downFor(h)
+		o, absence := ledgerID(h), m.presence.downFor(h)
 		if !ring.hasFailed(h) || absence < max(olderThan, deadAfter) || ring.removed[o] {
 			continue
 		}
@@ -104,15 +104,15 @@ func (sp *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []De
 // RemoveDead implements `weft rmpeer --dead`: it removes the hosts that DeadHosts returns, and waits until their
 // addresses are taken over. It returns an error only if it has removed none. After a partial success, the failure is
 // part of the result, so that the caller still learns which hosts were removed.
-func (sp *Manager) RemoveDead(
+func (m *Manager) RemoveDead(
 	ctx context.Context, olderThan time.Duration, force bool,
 ) (routerclient.RemovedPeers, error) {
 	result := routerclient.RemovedPeers{Removed: []routerclient.RemovedPeer{}} // not nil, so that it is [] in JSON
 	// A host whose state may be stale could contradict its own earlier votes.
-	if sp.MayBeStale() {
+	if m.MayBeStale() {
 		return result, errUnconfirmed
 	}
-	dead, err := sp.DeadHosts(olderThan)
+	dead, err := m.DeadHosts(olderThan)
 	if err != nil {
 		return result, err
 	}
@@ -120,7 +120,7 @@ func (sp *Manager) RemoveDead(
 	// No takeover by vote completes until all dead hosts are removed. So start none unless there is room for all.
 	if !force && len(dead) > 0 {
 		// The votes take room in the oplog of every voter.
-		ring := sp.cachedRing.Load()
+		ring := m.cachedRing.Load()
 		if fit := ring.removalsThatFit(maxLogToRemove); len(dead) > fit {
 			return result, api.Conflict(
 				"if none of them still runs: weft rmpeer --dead --force --older-than "+olderThan.String(),
@@ -128,12 +128,12 @@ func (sp *Manager) RemoveDead(
 				len(dead), fit)
 		}
 		// The dead hosts' address blocks take room in this host's oplog.
-		if err := sp.ensureCapacityForDead(ctx, ring); err != nil {
+		if err := m.ensureCapacityForDead(ctx, ring); err != nil {
 			return result, err
 		}
 	}
 
-	done, failure := sp.removeAll(ctx, dead, force)
+	done, failure := m.removeAll(ctx, dead, force)
 	if len(done) == 0 {
 		return result, failure
 	}
@@ -150,15 +150,15 @@ func (sp *Manager) RemoveDead(
 // removeAll takes over from the dead hosts, for `weft rmpeer --dead`. A takeover is first decided by the voters, and
 // complete once this host has accepted the addresses. removeAll returns the complete ones. It stops waiting at the
 // first failure, and returns that too.
-func (sp *Manager) removeAll(
+func (m *Manager) removeAll(
 	ctx context.Context, dead []DeadHost, force bool,
 ) (done []routerclient.RemovedPeer, _ error) {
 	// Have all takeovers decided before waiting for any, because each waits for the other dead hosts to be removed.
 	var decided []*removal
 	for _, host := range dead {
-		r, err := sp.decideRemoval(ctx, host.id, force)
+		r, err := m.decideRemoval(ctx, host.id, force)
 		if err != nil {
-			return completedRemovals(sp.cachedRing.Load(), decided), err
+			return completedRemovals(m.cachedRing.Load(), decided), err
 		}
 		if r != nil { // nil: the host needs no removal any more
 			decided = append(decided, r)
@@ -166,7 +166,7 @@ func (sp *Manager) removeAll(
 	}
 
 	// Wait for all together, as long as they make progress.
-	ring := sp.awaitTakeovers(ctx)
+	ring := m.awaitTakeovers(ctx)
 	for i, r := range decided {
 		takeover, ok := ring.Ledger.LastTakeover(ledgerID(r.deadHost))
 		// A straggler gets its own wait, which allows for members that have yet to notice that the host is dead.
@@ -197,8 +197,8 @@ func completedRemovals(ring *ringView, removals []*removal) (done []routerclient
 // decideRemoval starts the takeover of one dead host, and waits until the voters have decided on it. It does not wait
 // for the addresses to be accepted, except with force, which needs no other host. The result is nil if the host has
 // come back, or was removed or forgotten meanwhile.
-func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*removal, error) {
-	ring, err := sp.currentRing()
+func (m *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*removal, error) {
+	ring, err := m.currentRing()
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +212,7 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 	if err := ring.checkDecisionsLeft(); err != nil {
 		return nil, err
 	}
-	if err := sp.ensureCapacity(ctx, ring, dead); err != nil {
+	if err := m.ensureCapacity(ctx, ring, dead); err != nil {
 		return nil, err
 	}
 
@@ -222,14 +222,14 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 			"the oplog has no room for further removals until it is compacted")
 	}
 
-	r := sp.newRemoval(ring, h, force)
+	r := m.newRemoval(ring, h, force)
 	if err := r.start(ctx, ring, force); err != nil {
 		return nil, err
 	}
 	defer r.withdrawProposal()
 
 	// Wait for the decision. A forced takeover waits for no other host, so also wait until it is complete.
-	ring, waitErr := sp.awaitRing(ctx, meshTimeout(sp.mesh, takeoverTimeout), ring, func(latest *ringView) bool {
+	ring, waitErr := m.awaitRing(ctx, meshTimeout(m.mesh, takeoverTimeout), ring, func(latest *ringView) bool {
 		t, _ := latest.Ledger.LastTakeover(dead)
 		awaitsCompletion := force && latest.Ledger.Pending(t)
 		return latest.removed[dead] && !awaitsCompletion
@@ -242,12 +242,12 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 
 // awaitTakeovers waits until all takeovers are completed, or none has been for takeoverTimeout. It returns
 // the newest ring.
-func (sp *Manager) awaitTakeovers(ctx context.Context) *ringView {
-	ring := sp.cachedRing.Load()
+func (m *Manager) awaitTakeovers(ctx context.Context) *ringView {
+	ring := m.cachedRing.Load()
 	// Each completed takeover restarts the timeout.
 	for left := len(ring.pendingTakeovers()); left > 0; left = len(ring.pendingTakeovers()) {
 		var stalled error
-		ring, stalled = sp.awaitRing(ctx, meshTimeout(sp.mesh, takeoverTimeout), ring, func(ring *ringView) bool {
+		ring, stalled = m.awaitRing(ctx, meshTimeout(m.mesh, takeoverTimeout), ring, func(ring *ringView) bool {
 			return len(ring.pendingTakeovers()) < left
 		})
 		if stalled != nil {

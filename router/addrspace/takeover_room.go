@@ -31,31 +31,31 @@ const (
 
 // ensureCapacity returns an error if the takeover of a host would not fit into this host's oplog. Withdrawn and
 // obsolete entries take room until the next epoch, so it opens one before it refuses.
-func (sp *Manager) ensureCapacity(ctx context.Context, ring *ringView, dead ipam.HostID) error {
+func (m *Manager) ensureCapacity(ctx context.Context, ring *ringView, dead ipam.HostID) error {
 	if ring.ownBudget().fitsTakeover(dead) {
 		return nil
 	}
 
 	before := ring.ownEpoch()
-	sp.mesh.Compact()
-	ring, _ = sp.awaitRing(ctx, reopenTimeout, ring, func(ring *ringView) bool { return ring.ownEpoch() != before })
+	m.mesh.Compact()
+	ring, _ = m.awaitRing(ctx, reopenTimeout, ring, func(ring *ringView) bool { return ring.ownEpoch() != before })
 
 	return ring.ownBudget().checkTakeover(dead)
 }
 
 // ensureCapacityForDead is ensureCapacity for each dead host. A takeover by majority waits until all
 // of them are removed too.
-func (sp *Manager) ensureCapacityForDead(ctx context.Context, ring *ringView) error {
-	sp.mu.Lock()
-	dead := sp.deadHostsLocked(ring, 0)
-	sp.mu.Unlock()
+func (m *Manager) ensureCapacityForDead(ctx context.Context, ring *ringView) error {
+	m.mu.Lock()
+	dead := m.deadHostsLocked(ring, 0)
+	m.mu.Unlock()
 
 	budget := ring.ownBudget()
 	for _, d := range dead {
 		if budget.fitsTakeover(ipam.HostID(d.id)) {
 			continue
 		}
-		if err := sp.ensureCapacity(ctx, ring, ipam.HostID(d.id)); err != nil {
+		if err := m.ensureCapacity(ctx, ring, ipam.HostID(d.id)); err != nil {
 			return err
 		}
 	}
@@ -125,9 +125,9 @@ func (v *ringView) inheritedBlocks() map[ipam.HostID]int {
 func (v *ringView) ownBudget() *takeoverBudget { return v.budgetOf(v.self()) }
 
 // budgetLocked is ownBudget, with the takeovers that this host's operator waits for. mu is held.
-func (sp *Manager) budgetLocked(ring *ringView) *takeoverBudget {
+func (m *Manager) budgetLocked(ring *ringView) *takeoverBudget {
 	budget := ring.ownBudget()
-	for dead, request := range sp.proposer.queued {
+	for dead, request := range m.proposer.queued {
 		if request.newOwner.IsZero() {
 			budget.addTakeover(ipam.HostID(dead))
 		}

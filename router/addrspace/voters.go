@@ -29,29 +29,29 @@ const (
 // loadProbationTimes restores, at startup, the two times that decide how long a new host must be reachable before it
 // may vote. memberSince is when this host first ran in its mesh: the older the mesh, the longer that probation.
 // thirdVoterLostAt is when the voters last dropped below three, after which a replacement may skip the probation.
-func (sp *Manager) loadProbationTimes() {
+func (m *Manager) loadProbationTimes() {
 	var since time.Time
-	stored, err := sp.opts.File.Load(bucket)
+	stored, err := m.opts.File.Load(bucket)
 	if err == nil {
-		since, err = sp.ensureMemberSince(stored)
+		since, err = m.ensureMemberSince(stored)
 	}
 	if err != nil {
-		sp.opts.Log.Warn("cannot keep this host's time of joining; new hosts may become voters early", "err", err)
+		m.opts.Log.Warn("cannot keep this host's time of joining; new hosts may become voters early", "err", err)
 		return
 	}
 
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	sp.memberSince = since
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.memberSince = since
 	// If no voter was ever lost, the key is absent and parsing fails. The time then stays zero. It is not tied
 	// to the mesh's ID, but has no effect after maxProbation.
-	_ = sp.thirdVoterLostAt.UnmarshalText(stored[keyThirdLost])
+	_ = m.thirdVoterLostAt.UnmarshalText(stored[keyThirdLost])
 }
 
 // ensureMemberSince returns when this host first ran in its mesh, according to the stored bucket. If that is now, it
 // stores the time.
-func (sp *Manager) ensureMemberSince(stored map[string][]byte) (since time.Time, _ error) {
-	meshID := sp.opts.MeshID.String()
+func (m *Manager) ensureMemberSince(stored map[string][]byte) (since time.Time, _ error) {
+	meshID := m.opts.MeshID.String()
 	storedID, hasID := stored[keyMesh]
 	parseErr := since.UnmarshalText(stored[keyFirstSeen])
 
@@ -64,82 +64,82 @@ func (sp *Manager) ensureMemberSince(stored map[string][]byte) (since time.Time,
 	}
 
 	put := map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano)), keyMesh: []byte(meshID)}
-	return since, sp.opts.File.Apply(bucket, put, nil)
+	return since, m.opts.File.Apply(bucket, put, nil)
 }
 
 // recordVoterLoss records when the number of voters drops below three. The time is stored, because a reboot or an
 // upgrade must not keep a replacement from taking the seat.
-func (sp *Manager) recordVoterLoss(ring *ringView) {
+func (m *Manager) recordVoterLoss(ring *ringView) {
 	now := time.Now()
 	three := len(ring.Ledger.Voters()) >= 3
 
-	sp.mu.Lock()
-	lost := sp.hadThreeVoters && !three
-	sp.hadThreeVoters = three
+	m.mu.Lock()
+	lost := m.hadThreeVoters && !three
+	m.hadThreeVoters = three
 	if lost {
-		sp.thirdVoterLostAt = now
+		m.thirdVoterLostAt = now
 	}
-	sp.mu.Unlock()
+	m.mu.Unlock()
 
 	if !lost {
 		return
 	}
 	put := map[string][]byte{keyThirdLost: []byte(now.Format(time.RFC3339Nano))}
-	if err := sp.opts.File.Apply(bucket, put, nil); err != nil {
-		sp.opts.Log.Warn("cannot store the loss of a voter; after a restart, its replacement may vote late", "err", err)
+	if err := m.opts.File.Apply(bucket, put, nil); err != nil {
+		m.opts.Log.Warn("cannot store the loss of a voter; after a restart, its replacement may vote late", "err", err)
 	}
 }
 
 // abstainsLocked reports whether this host does not offer to vote now. Observers and ephemeral hosts never do, and
 // other hosts normally wait for candidacyDelay. mu is held.
-func (sp *Manager) abstainsLocked(l *ipam.Ledger) bool {
+func (m *Manager) abstainsLocked(l *ipam.Ledger) bool {
 	first, _ := l.SeedConfig()
 	// The first hosts have to vote on how to divide the range.
 	bootstraps := first > 0 && !l.Ring().Seeded()
 	voters := l.Voters()
 	// This host succeeds a sole voter that is being reset.
-	succeeds := len(voters) == 1 && time.Now().Before(sp.handoverPromises[peer.ID(voters[0])].expiresAt)
-	tooNew := !l.IsCandidate(sp.self()) && time.Since(sp.presence.startedAt) < candidacyDelay
-	return sp.opts.Init.Observer || sp.opts.Ephemeral || (tooNew && !bootstraps && !succeeds)
+	succeeds := len(voters) == 1 && time.Now().Before(m.handoverPromises[peer.ID(voters[0])].expiresAt)
+	tooNew := !l.IsCandidate(m.self()) && time.Since(m.presence.startedAt) < candidacyDelay
+	return m.opts.Init.Observer || m.opts.Ephemeral || (tooNew && !bootstraps && !succeeds)
 }
 
 // onProbationLocked reports whether a host has not been reachable for long enough to vote. mu is held.
-func (sp *Manager) onProbationLocked(id peer.ID) bool {
-	since, alive := sp.presence.reachableSince[id]
-	return !alive || time.Since(since) < min(time.Since(sp.memberSince)/2, maxProbation)
+func (m *Manager) onProbationLocked(id peer.ID) bool {
+	since, alive := m.presence.reachableSince[id]
+	return !alive || time.Since(since) < min(time.Since(m.memberSince)/2, maxProbation)
 }
 
 // countPassedDeadlines counts the timeouts that have passed and that no event announces. The caller polls it, and
 // reconciles when the count changes. The number itself means nothing. If one term rises while another falls between two
 // polls, the timeout takes effect only at the next reconciliation that has another cause.
-func (sp *Manager) countPassedDeadlines() (n int) {
-	ring := sp.cachedRing.Load()
+func (m *Manager) countPassedDeadlines() (n int) {
+	ring := m.cachedRing.Load()
 	if ring == nil {
 		return 0
 	}
 
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	// This host offers to vote once it has run for candidacyDelay.
-	if !sp.abstainsLocked(ring.Ledger) {
+	if !m.abstainsLocked(ring.Ledger) {
 		n++
 	}
 
 	// A host may become a voter after its probation, the time for which it must have been reachable.
 	for _, h := range ring.State.Hosts {
-		if h.Liveness == mesh.Alive && !sp.onProbationLocked(h.ID) {
+		if h.Liveness == mesh.Alive && !m.onProbationLocked(h.ID) {
 			n++
 		}
 	}
 
 	// This host confirms a takeover only once it has missed the dead host for deadAfter.
 	for _, t := range ring.pendingTakeovers() {
-		if time.Since(sp.presence.lastSeen(peer.ID(t.From))) >= deadAfter {
+		if time.Since(m.presence.lastSeen(peer.ID(t.From))) >= deadAfter {
 			n++
 		}
 	}
 
 	// An ephemeral host expires when it has been down for its timeout.
-	return n + len(sp.expiredHostsLocked(ring))
+	return n + len(m.expiredHostsLocked(ring))
 }

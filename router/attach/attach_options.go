@@ -8,12 +8,12 @@ import (
 
 // optionWarnings describes the options of a request that have no effect, and the earlier ones that it has dropped.
 // before, which may be nil, and after are the attachment, and addrs are the addresses that the request is about.
-func (cs *Manager) optionWarnings(req attachRequest, before, after *attachment, addrs []netip.Addr) (out []string) {
+func (m *Manager) optionWarnings(req attachRequest, before, after *attachment, addrs []netip.Addr) (out []string) {
 	name := after.displayName()
 
 	const noEffect = "--rewrite-hosts and --add-host have no effect, because "
 	switch editsHosts := req.RewriteHosts || len(req.AddHosts) > 0; {
-	case editsHosts && cs.opts.KeepHosts:
+	case editsHosts && m.opts.KeepHosts:
 		out = append(out, noEffect+"the router has the setting --no-rewrite-hosts")
 	case editsHosts && after.HostsFile.Path == "":
 		out = append(out, noEffect+"Docker manages no hosts file for "+name)

@@ -32,10 +32,10 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 
 // testNames resolves the container's own name and that of a container on another host, as a program in
 // the container would.
-func (cs Examiner) testNames(
+func (ex Examiner) testNames(
 	ctx context.Context, a *attachment, self docker.Container, peers []ProbeTarget, result *doctor.Container,
 ) {
-	result.NoNames = !cs.opts.listensForDNS()
+	result.NoNames = !ex.opts.listensForDNS()
 	if result.NoNames {
 		return
 	}
@@ -45,7 +45,7 @@ func (cs Examiner) testNames(
 		return
 	}
 
-	servers, err := cs.dnsServers(ctx, a, self)
+	servers, err := ex.dnsServers(ctx, a, self)
 	if err != nil {
 		result.Lookup, result.Rewritten = err.Error(), true
 		return
@@ -57,7 +57,7 @@ func (cs Examiner) testNames(
 		isPlausible: func(server, answer netip.Addr) bool {
 			// Docker answers some names with a bridge address. Other servers may answer every name.
 			inSubnet := prefixes.AnyContains(a.Addrs, answer)
-			return server == dockerResolver || inSubnet || cs.opts.Space.Range().Contains(answer) ||
+			return server == dockerResolver || inSubnet || ex.opts.Space.Range().Contains(answer) ||
 				host.VirtualRange.Contains(answer)
 		},
 	}
@@ -75,8 +75,8 @@ func (cs Examiner) testNames(
 
 // Resolve returns what DNS answers for a short name in the local container that has a mesh address. It returns nothing
 // if there is no answer, or if the container is not on several Docker networks, so that there is no choice to make.
-func (cs Examiner) Resolve(ctx context.Context, client netip.Addr, name string) []netip.Addr {
-	a := cs.findByNameOrAddr(client.String())
+func (ex Examiner) Resolve(ctx context.Context, client netip.Addr, name string) []netip.Addr {
+	a := ex.findByNameOrAddr(client.String())
 	if a == nil || !a.running || len(a.Docker.Networks) < 2 {
 		return nil
 	}
@@ -87,9 +87,9 @@ func (cs Examiner) Resolve(ctx context.Context, client netip.Addr, name string) 
 
 // dnsServers returns the servers in the container's resolv.conf, as its processes see that file. A bare
 // namespace has no such file, so weft's own server is tested.
-func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Container) ([]netip.AddrPort, error) {
+func (ex Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Container) ([]netip.AddrPort, error) {
 	if !a.isDocker() {
-		weftServers := cs.opts.DNS.Listening()
+		weftServers := ex.opts.DNS.Listening()
 		// Prefer the gateway address, unless the server listens only on specific other addresses.
 		gateway := netip.AddrPortFrom(host.BridgeAddr, 53)
 		if len(weftServers) == 0 || slices.Contains(weftServers, gateway) || weftServers[0].Addr().IsUnspecified() {

@@ -10,8 +10,8 @@ import (
 // adoptEndpoints recovers a running container's endpoints on weft networks from its inspection. After a restore or the
 // loss of the state file, adoptRunning recovers only the addresses, and Docker calls the driver again only when the
 // container stops. An endpoint whose address the attachment lacks is left out. The container must be locked.
-func (n *DockerDriver) adoptEndpoints(ctr docker.Container) error {
-	a := n.store.get(ctr.ID)
+func (d *DockerDriver) adoptEndpoints(ctr docker.Container) error {
+	a := d.store.get(ctr.ID)
 	if a == nil {
 		return nil
 	}
@@ -19,11 +19,11 @@ func (n *DockerDriver) adoptEndpoints(ctr docker.Container) error {
 	var updated *attachment
 	for _, listed := range ctr.Networks {
 		addr := listed.Addr.Addr()
-		record := n.store.network(listed.ID)
+		record := d.store.network(listed.ID)
 		// Only the networks of weft's driver have a record.
 		onWeft := listed.Endpoint != "" && record.Name != ""
 		recorded := slices.ContainsFunc(a.Networks, func(e endpoint) bool { return e.ID == listed.Endpoint })
-		joining := n.pendingEndpoint(listed.Endpoint).ID != ""
+		joining := d.pendingEndpoint(listed.Endpoint).ID != ""
 		isMissing := onWeft && !recorded && !joining
 		if !isMissing || !hasAddr(a.Addrs, addr) {
 			continue
@@ -53,9 +53,9 @@ func (n *DockerDriver) adoptEndpoints(ctr docker.Container) error {
 		return nil
 	}
 
-	if err := n.store.putCopy(updated); err != nil {
+	if err := d.store.putCopy(updated); err != nil {
 		return err
 	}
-	n.opts.Log.Info("recovered a container's networks from Docker", "container", shortKey(ctr.ID), "name", ctr.Name)
+	d.opts.Log.Info("recovered a container's networks from Docker", "container", shortKey(ctr.ID), "name", ctr.Name)
 	return nil
 }

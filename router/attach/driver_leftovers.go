@@ -11,17 +11,17 @@ import (
 
 // watchLeftovers runs releaseLeftovers whenever Docker's networks have been listed, and retries at intervals, until ctx
 // is canceled.
-func (n *DockerDriver) watchLeftovers(ctx context.Context) error {
+func (d *DockerDriver) watchLeftovers(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-n.syncDone:
+		case <-d.syncDone:
 		case <-time.After(sweepInterval):
 		}
 
-		if err := n.releaseLeftovers(ctx); err != nil && ctx.Err() == nil {
-			n.opts.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
+		if err := d.releaseLeftovers(ctx); err != nil && ctx.Err() == nil {
+			d.opts.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
 		}
 	}
 }
@@ -29,8 +29,8 @@ func (n *DockerDriver) watchLeftovers(ctx context.Context) error {
 // releaseLeftovers releases the addresses that stopped containers have on removed networks, because each would keep its
 // subnet in use. If such a container starts on another network, it gets a new address and keeps its access rules:
 // see keptRules.
-func (n *DockerDriver) releaseLeftovers(ctx context.Context) error {
-	leftovers := n.findLeftovers()
+func (d *DockerDriver) releaseLeftovers(ctx context.Context) error {
+	leftovers := d.findLeftovers()
 	if len(leftovers) == 0 {
 		return nil
 	}
@@ -38,7 +38,7 @@ func (n *DockerDriver) releaseLeftovers(ctx context.Context) error {
 	// A missing record proves nothing, because the state file may have been lost.
 	listCtx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
-	listed, err := n.opts.Docker.NetworkConfigs(listCtx, "")
+	listed, err := d.opts.Docker.NetworkConfigs(listCtx, "")
 	// A working Docker lists at least its predefined networks.
 	if len(listed) == 0 {
 		return err
@@ -50,7 +50,7 @@ func (n *DockerDriver) releaseLeftovers(ctx context.Context) error {
 		if exists || ctx.Err() != nil {
 			continue
 		}
-		if err := n.releaseLeftover(l); err != nil {
+		if err := d.releaseLeftover(l); err != nil {
 			return err
 		}
 	}
@@ -62,14 +62,14 @@ type leftover struct{ containerID, networkID string }
 
 // findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
 // in use. A prune of the network "weft" therefore frees no static IP.
-func (n *DockerDriver) findLeftovers() (found []leftover) {
-	defaultSubnet := n.opts.Space.DefaultSubnet()
-	if !defaultSubnet.IsValid() || !n.DockerIsUp() {
+func (d *DockerDriver) findLeftovers() (found []leftover) {
+	defaultSubnet := d.opts.Space.DefaultSubnet()
+	if !defaultSubnet.IsValid() || !d.DockerIsUp() {
 		return nil
 	}
 
-	networks := n.store.allNetworks()
-	for _, a := range n.store.all() {
+	networks := d.store.allNetworks()
+	for _, a := range d.store.all() {
 		for _, e := range a.Networks {
 			record, known := networks[e.Network]
 			removed := !known || !record.isLive()
@@ -85,16 +85,16 @@ func (n *DockerDriver) findLeftovers() (found []leftover) {
 }
 
 // releaseLeftover takes a container off a removed network, unless it is busy or has started since it was found.
-func (n *DockerDriver) releaseLeftover(l leftover) error {
-	unlock, ok := n.manager.keyLocks.Try(l.containerID)
+func (d *DockerDriver) releaseLeftover(l leftover) error {
+	unlock, ok := d.manager.keyLocks.Try(l.containerID)
 	if !ok {
 		return nil
 	}
 	defer unlock()
 
-	a := n.store.get(l.containerID)
+	a := d.store.get(l.containerID)
 	if a == nil || isNamespaceAlive(a) {
 		return nil
 	}
-	return n.retainEndpoints(a, func(e endpoint) bool { return e.Network != l.networkID })
+	return d.retainEndpoints(a, func(e endpoint) bool { return e.Network != l.networkID })
 }

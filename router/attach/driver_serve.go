@@ -19,12 +19,12 @@ type servedNamespace struct {
 
 // updateDNSServing calls dnsServer.Serve for the containers that run on weft's Docker networks, and stops serving those
 // that no longer do.
-func (n *DockerDriver) updateDNSServing() {
-	m := n.manager
+func (d *DockerDriver) updateDNSServing() {
+	m := d.manager
 	m.servedDNS.mu.Lock()
 	defer m.servedDNS.mu.Unlock()
 
-	all := n.store.all()
+	all := d.store.all()
 	wanted := map[string]*attachment{}
 	for _, a := range all {
 		if a.running && len(a.Networks) > 0 && !a.WithoutDNS {
@@ -64,8 +64,8 @@ func (n *DockerDriver) updateDNSServing() {
 
 // stopServing stops serving all containers when the router shuts down. Their entries stay, or a late reconciliation
 // would serve one again, and replace the sockets in which its queries wait for the next router.
-func (n *DockerDriver) stopServing() {
-	s := &n.manager.servedDNS
+func (d *DockerDriver) stopServing() {
+	s := &d.manager.servedDNS
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, at := range s.byKey {

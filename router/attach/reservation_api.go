@@ -23,7 +23,7 @@ func pathPrefix(q *api.Request) (netip.Prefix, error) {
 }
 
 // AllocateIP reserves any address of a subnet for an ID: POST /ip/{id}[/{ip}/{plen}].
-func (cs *Manager) AllocateIP(ctx context.Context, q *api.Request) (any, error) {
+func (m *Manager) AllocateIP(ctx context.Context, q *api.Request) (any, error) {
 	arg := ipam.AddrArg{Kind: ipam.ArgDefault}
 	if q.Path("ip") != "" {
 		p, err := pathPrefix(q)
@@ -32,16 +32,16 @@ func (cs *Manager) AllocateIP(ctx context.Context, q *api.Request) (any, error) 
 		}
 		arg = ipam.AddrArg{Kind: ipam.ArgNet, Prefix: p.Masked()}
 	}
-	return prefixLine(cs.reserve(ctx, q.Path("id"), arg))
+	return prefixLine(m.reserve(ctx, q.Path("id"), arg))
 }
 
 // ClaimIP reserves a specific address for an ID: PUT /ip/{id}/{ip}/{plen}.
-func (cs *Manager) ClaimIP(ctx context.Context, q *api.Request) (any, error) {
+func (m *Manager) ClaimIP(ctx context.Context, q *api.Request) (any, error) {
 	p, err := pathPrefix(q)
 	if err != nil {
 		return nil, err
 	}
-	return prefixLine(cs.reserve(ctx, q.Path("id"), ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p}))
+	return prefixLine(m.reserve(ctx, q.Path("id"), ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p}))
 }
 
 func prefixLine(p netip.Prefix, err error) (any, error) {
@@ -52,7 +52,7 @@ func prefixLine(p netip.Prefix, err error) (any, error) {
 }
 
 // GetIP lists the addresses of an ID, or of a container: GET /ip/{id}[/{ip}/{plen}].
-func (cs *Manager) GetIP(_ context.Context, q *api.Request) (any, error) {
+func (m *Manager) GetIP(_ context.Context, q *api.Request) (any, error) {
 	var subnet netip.Prefix
 	if q.Path("ip") != "" {
 		p, err := pathPrefix(q)
@@ -63,7 +63,7 @@ func (cs *Manager) GetIP(_ context.Context, q *api.Request) (any, error) {
 	}
 
 	var lines strings.Builder
-	cs.store.with(func(tx *storeTx) {
+	m.store.with(func(tx *storeTx) {
 		// The ID may be that of a reservation, or the key of an attached container.
 		for _, key := range []string{reservationPrefix + q.Path("id"), q.Path("id")} {
 			a := tx.attached[key]
@@ -84,7 +84,7 @@ func (cs *Manager) GetIP(_ context.Context, q *api.Request) (any, error) {
 }
 
 // FreeIP releases one or all addresses of an ID: DELETE /ip/{id}[/{ip}[/{plen}]].
-func (cs *Manager) FreeIP(ctx context.Context, q *api.Request) (any, error) {
+func (m *Manager) FreeIP(ctx context.Context, q *api.Request) (any, error) {
 	var ip netip.Addr
 	// The prefix length is validated, but selects nothing. Without an address, ip stays invalid, which means all.
 	switch s := q.Path("ip"); {
@@ -101,7 +101,7 @@ func (cs *Manager) FreeIP(ctx context.Context, q *api.Request) (any, error) {
 		}
 	}
 
-	n, err := cs.unreserve(ctx, q.Path("id"), ip)
+	n, err := m.unreserve(ctx, q.Path("id"), ip)
 	if err != nil {
 		return nil, err
 	}

@@ -11,35 +11,35 @@ import (
 // ReserveNode gives the host an address of its own in the default subnet, unless it has a usable one. It replaces
 // an address that is among lostAllocs, is not in the default subnet, or lies in a more specific subnet that has come
 // into use. Like any allocation, it blocks until the mesh has space for this host.
-func (cs *Manager) ReserveNode(ctx context.Context, lostAllocs []ipam.Allocation) error {
-	if a := cs.store.get(NodeKey); a != nil {
-		p, subnet := a.Addrs[0], cs.opts.Space.DefaultSubnet()
+func (m *Manager) ReserveNode(ctx context.Context, lostAllocs []ipam.Allocation) error {
+	if a := m.store.get(NodeKey); a != nil {
+		p, subnet := a.Addrs[0], m.opts.Space.DefaultSubnet()
 		lost := slices.ContainsFunc(lostAllocs, func(s ipam.Allocation) bool { return s.Addr == p })
 		moved := subnet.IsValid() && p.Masked() != subnet
-		if !lost && !moved && overlapWarning(nodeID, p, cs.opts.Subnets.InUse()) == "" {
+		if !lost && !moved && overlapWarning(nodeID, p, m.opts.Subnets.InUse()) == "" {
 			return nil
 		}
-		if err := cs.ReleaseNode(ctx); err != nil {
+		if err := m.ReleaseNode(ctx); err != nil {
 			return err
 		}
 	}
 
-	p, err := cs.reserve(ctx, nodeID, ipam.AddrArg{Kind: ipam.ArgDefault})
+	p, err := m.reserve(ctx, nodeID, ipam.AddrArg{Kind: ipam.ArgDefault})
 	if err == nil {
-		cs.opts.Log.Info("allocated the node address", "address", p)
+		m.opts.Log.Info("allocated the node address", "address", p)
 	}
 	return err
 }
 
 // ReleaseNode releases the host's own address, if it has one.
-func (cs *Manager) ReleaseNode(ctx context.Context) error {
-	a := cs.store.get(NodeKey)
+func (m *Manager) ReleaseNode(ctx context.Context) error {
+	a := m.store.get(NodeKey)
 	if a == nil {
 		return nil
 	}
-	_, err := cs.unreserve(ctx, nodeID, netip.Addr{})
+	_, err := m.unreserve(ctx, nodeID, netip.Addr{})
 	if err == nil {
-		cs.opts.Log.Info("released the node address", "address", a.Addrs[0])
+		m.opts.Log.Info("released the node address", "address", a.Addrs[0])
 	}
 	return err
 }

@@ -14,23 +14,23 @@ import (
 type ClientAddrs struct{ Manager *Manager }
 
 // Reserve returns a client's address in a subnet, and allocates one if necessary.
-func (r ClientAddrs) Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error) {
-	return r.Manager.reserve(ctx, wgClientPrefix+name, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: subnet})
+func (c ClientAddrs) Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error) {
+	return c.Manager.reserve(ctx, wgClientPrefix+name, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: subnet})
 }
 
 // Release frees all addresses of a client, if it has any.
-func (r ClientAddrs) Release(ctx context.Context, name string) error {
-	if r.Manager.store.get(reservationPrefix+wgClientPrefix+name) == nil {
+func (c ClientAddrs) Release(ctx context.Context, name string) error {
+	if c.Manager.store.get(reservationPrefix+wgClientPrefix+name) == nil {
 		return nil
 	}
-	_, err := r.Manager.unreserve(ctx, wgClientPrefix+name, netip.Addr{})
+	_, err := c.Manager.unreserve(ctx, wgClientPrefix+name, netip.Addr{})
 	return err
 }
 
 // Reserved returns the sorted addresses of each client, by name, without the foreign ones.
-func (r ClientAddrs) Reserved(foreign ipam.UnusableAddrs) map[string][]netip.Prefix {
+func (c ClientAddrs) Reserved(foreign ipam.UnusableAddrs) map[string][]netip.Prefix {
 	all := map[string][]netip.Prefix{}
-	r.Manager.store.with(func(tx *storeTx) {
+	c.Manager.store.with(func(tx *storeTx) {
 		for key, a := range tx.attached {
 			if name, ok := strings.CutPrefix(key, reservationPrefix+wgClientPrefix); ok {
 				isForeign := func(p netip.Prefix) bool { return foreign.Contains(p.Addr()) }

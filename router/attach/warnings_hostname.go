@@ -18,9 +18,9 @@ import (
 
 // HostnameNotices reports the running containers whose hostname, by its first label, gives them the name of another
 // workload on the same network.
-func (cs *Manager) HostnameNotices(names directory.Directory) (out []report.Notice) {
+func (m *Manager) HostnameNotices(names directory.Directory) (out []report.Notice) {
 	allRecords := sync.OnceValue(names.Table.Records)
-	for _, a := range cs.store.all() {
+	for _, a := range m.store.all() {
 		if !a.running || a.Docker.Hostname == "" {
 			continue
 		}

@@ -15,43 +15,43 @@ type inspector struct {
 
 // schedule calls inspect on a new goroutine. If a call for the same key is in progress, that one is repeated
 // afterwards instead.
-func (l *inspector) schedule(key string, inspect func()) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (in *inspector) schedule(key string, inspect func()) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
 
-	if l.repeatDue == nil {
-		l.repeatDue, l.slots = map[string]bool{}, make(chan struct{}, maxInspections)
+	if in.repeatDue == nil {
+		in.repeatDue, in.slots = map[string]bool{}, make(chan struct{}, maxInspections)
 	}
 
 	// The call in progress may already have read the container's state, so it must run once more.
-	if _, running := l.repeatDue[key]; running {
-		l.repeatDue[key] = true
+	if _, running := in.repeatDue[key]; running {
+		in.repeatDue[key] = true
 		return
 	}
 
-	l.repeatDue[key] = false
-	l.Go(func() {
-		l.slots <- struct{}{}
-		defer func() { <-l.slots }()
-		for again := true; again; again = l.takeRepeat(key) {
+	in.repeatDue[key] = false
+	in.Go(func() {
+		in.slots <- struct{}{}
+		defer func() { <-in.slots }()
+		for again := true; again; again = in.takeRepeat(key) {
 			inspect()
 		}
 	})
 }
 
-func (l *inspector) takeRepeat(key string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.repeatDue[key] {
-		l.repeatDue[key] = false
+func (in *inspector) takeRepeat(key string) bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.repeatDue[key] {
+		in.repeatDue[key] = false
 		return true
 	}
-	delete(l.repeatDue, key)
+	delete(in.repeatDue, key)
 	return false
 }
 
-func (l *inspector) isIdle() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.repeatDue) == 0
+func (in *inspector) isIdle() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return len(in.repeatDue) == 0
 }

@@ -41,18 +41,18 @@ func (m Membership) OpenKeyring(dir string) (mesh.Store, error) {
 }
 
 // Load returns nothing if the file belongs to another mesh.
-func (f keyringStore) Load(string) (map[string][]byte, error) {
-	b, err := os.ReadFile(filepath.Join(f.dir, KeyringFile))
+func (s keyringStore) Load(string) (map[string][]byte, error) {
+	b, err := os.ReadFile(filepath.Join(s.dir, KeyringFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the keyring: %w", err)
 	}
-	if value, ok := bytes.CutPrefix(b, f.meshID[:]); ok {
+	if value, ok := bytes.CutPrefix(b, s.meshID[:]); ok {
 		return map[string][]byte{KeyringFile: value}, nil
 	}
 	return nil, nil
 }
 
 // Apply replaces the file. The mesh never deletes the value.
-func (f keyringStore) Apply(_ string, put map[string][]byte, _ []string) error {
-	return statedb.WriteFile(filepath.Join(f.dir, KeyringFile), append(f.meshID[:], put[KeyringFile]...))
+func (s keyringStore) Apply(_ string, put map[string][]byte, _ []string) error {
+	return statedb.WriteFile(filepath.Join(s.dir, KeyringFile), append(s.meshID[:], put[KeyringFile]...))
 }

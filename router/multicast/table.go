@@ -69,8 +69,8 @@ type container struct {
 // announcement records when a group was first announced and when it last had a member.
 type announcement struct{ announcedAt, lastWanted time.Time }
 
-func (t announcement) expired(now time.Time) bool {
-	return now.Sub(t.lastWanted) > withdrawDelay && now.Sub(t.announcedAt) > minAnnounceTime
+func (a announcement) expired(now time.Time) bool {
+	return now.Sub(a.lastWanted) > withdrawDelay && now.Sub(a.announcedAt) > minAnnounceTime
 }
 
 // remoteMember is another host with members of a group in a subnet.

@@ -28,62 +28,62 @@ func newACL(find func() ([]netip.Prefix, error), log *slog.Logger) *acl {
 }
 
 // allow is called for every query, from many goroutines.
-func (g *acl) allow(src netip.Addr) bool {
-	return anyContains(g.meshPrefixes.Load(), src) || anyContains(g.localNetworks.Load(), src)
+func (a *acl) allow(src netip.Addr) bool {
+	return anyContains(a.meshPrefixes.Load(), src) || anyContains(a.localNetworks.Load(), src)
 }
 
-func (g *acl) setMesh(ps []netip.Prefix) {
+func (a *acl) setMesh(ps []netip.Prefix) {
 	ps = slices.Clone(ps)
-	g.meshPrefixes.Store(&ps)
+	a.meshPrefixes.Store(&ps)
 }
 
 // setContainers records the addresses and subnets of each local container.
-func (g *acl) setContainers(containers [][]netip.Prefix) {
+func (a *acl) setContainers(containers [][]netip.Prefix) {
 	m := map[netip.Addr][]netip.Prefix{}
 	for _, addrs := range containers {
-		for _, a := range addrs {
-			m[a.Addr()] = addrs
+		for _, p := range addrs {
+			m[p.Addr()] = addrs
 		}
 	}
-	g.subnetsByAddr.Store(&m)
+	a.subnetsByAddr.Store(&m)
 }
 
 // subnetsOf returns the mesh subnets of the local container with that address. It is called for every query,
 // from many goroutines.
-func (g *acl) subnetsOf(src netip.Addr) []netip.Prefix {
-	if m := g.subnetsByAddr.Load(); m != nil {
+func (a *acl) subnetsOf(src netip.Addr) []netip.Prefix {
+	if m := a.subnetsByAddr.Load(); m != nil {
 		return (*m)[src]
 	}
 	return nil
 }
 
 // refresh reloads this host's container networks.
-func (g *acl) refresh() error {
-	found, err := g.listNetworks()
+func (a *acl) refresh() error {
+	found, err := a.listNetworks()
 	if err == nil {
-		g.localNetworks.Store(&found)
+		a.localNetworks.Store(&found)
 	}
 	return err
 }
 
 // scheduleRefresh schedules a refresh. It never blocks.
-func (g *acl) scheduleRefresh() { wait.Signal(g.refreshWanted) }
+func (a *acl) scheduleRefresh() { wait.Signal(a.refreshWanted) }
 
 // refreshLoop refreshes after each scheduleRefresh until ctx is cancelled. It runs separately from reconciliation,
 // which may finish only after a new network's first container has sent a query.
-func (g *acl) refreshLoop(ctx context.Context) error {
+func (a *acl) refreshLoop(ctx context.Context) error {
 	var retry <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-g.refreshWanted:
+		case <-a.refreshWanted:
 		case <-retry:
 		}
 
 		retry = nil
-		if err := g.refresh(); err != nil {
-			g.log.Warn("cannot list this host's networks; retrying", "err", err)
+		if err := a.refresh(); err != nil {
+			a.log.Warn("cannot list this host's networks; retrying", "err", err)
 			retry = time.After(time.Second)
 		}
 	}

@@ -162,8 +162,8 @@ func isUnlabelledPort(k payload.NameKey) bool {
 
 // Omitted returns how many records of each local workload are left out because the oplog has no room for them, by
 // [payload.NameKey.Container]. The caller must not modify the result.
-func (nk *Names) Omitted() map[string]int {
-	if want := nk.wanted.Load(); want != nil {
+func (n *Names) Omitted() map[string]int {
+	if want := n.wanted.Load(); want != nil {
 		return want.omitted
 	}
 	return nil

@@ -12,16 +12,16 @@ import (
 )
 
 // Listening returns the addresses on which the DNS server should listen.
-func (nk *Names) Listening() []netip.AddrPort {
-	if nk.dns == nil || nk.opts.InterceptOnly {
+func (n *Names) Listening() []netip.AddrPort {
+	if n.dns == nil || n.opts.InterceptOnly {
 		return nil
 	}
-	if len(nk.opts.Listen) > 0 {
-		return slices.Clone(nk.opts.Listen)
+	if len(n.opts.Listen) > 0 {
+		return slices.Clone(n.opts.Listen)
 	}
 
-	out := []netip.AddrPort{netip.AddrPortFrom(nk.opts.Gateway, 53)}
-	if bridge := nk.opts.Bridge(); bridge.IsValid() {
+	out := []netip.AddrPort{netip.AddrPortFrom(n.opts.Gateway, 53)}
+	if bridge := n.opts.Bridge(); bridge.IsValid() {
 		out = append(out, netip.AddrPortFrom(bridge, 53))
 	}
 	return out
@@ -29,27 +29,27 @@ func (nk *Names) Listening() []netip.AddrPort {
 
 // Lookup returns the addresses of a name in this host's table. Unlike the DNS server, it returns a service's replicas
 // instead of its virtual IP, and follows no CNAME record out of the mesh.
-func (nk *Names) Lookup(name string) ([]netip.Addr, error) {
-	if nk.dns == nil {
+func (n *Names) Lookup(name string) ([]netip.Addr, error) {
+	if n.dns == nil {
 		return nil, api.Conflict("run `weft status dns` on another host, or `weft set --no-dns=false` here",
 			"this router was launched without DNS")
 	}
 
 	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."
-	table := nk.dns.Table()
+	table := n.dns.Table()
 	addrs := table.Lookup(nil, fqdn)
 	// A name with dots, such as api.dev, may also be given without the domain.
-	if len(addrs) == 0 && !strings.HasSuffix(fqdn, "."+nk.opts.Domain+".") {
-		addrs = table.Lookup(nil, fqdn+nk.opts.Domain+".")
+	if len(addrs) == 0 && !strings.HasSuffix(fqdn, "."+n.opts.Domain+".") {
+		addrs = table.Lookup(nil, fqdn+n.opts.Domain+".")
 	}
 
 	if len(addrs) == 0 {
 		// The name may belong to a hidden host. The report lists those too, without the domain.
-		short := strings.TrimSuffix(fqdn, "."+nk.opts.Domain+".")
-		if second := dns.SecondDomain(nk.opts.Domain); second != "" {
+		short := strings.TrimSuffix(fqdn, "."+n.opts.Domain+".")
+		if second := dns.SecondDomain(n.opts.Domain); second != "" {
 			short = strings.TrimSuffix(short, "."+second)
 		}
-		for _, e := range nk.Report().Entries {
+		for _, e := range n.Report().Entries {
 			if e.Hidden && (e.Name == short || e.Name+"." == fqdn) {
 				return nil, api.NotFound("`weft hosts`",
 					"%s is on host %s, which has stopped or is unreachable", name, e.Peer)
@@ -83,12 +83,12 @@ type nameRecord struct {
 
 // Watch streams the records that this host serves, and then their changes. For a slow reader, changes are
 // coalesced into one event rather than queued.
-func (nk *Names) Watch(ctx context.Context, write func(any) error) error {
+func (n *Names) Watch(ctx context.Context, write func(any) error) error {
 	var lastSent *dns.Table
 	for {
 		// Take the channel before the table, so that a change in between is not missed.
-		changed := nk.zone.changed.Next()
-		table := nk.zone.table.Load()
+		changed := n.zone.changed.Next()
+		table := n.zone.table.Load()
 
 		event := nameEvent{Type: "snapshot"}
 		if lastSent == nil {

@@ -29,31 +29,31 @@ type interception struct {
 // Serve intercepts the queries of a container that uses Docker's embedded resolver: it answers mesh names and
 // forwards the rest to Docker. Interception ends when every caller for the namespace has called stop, or when
 // Run returns. The last stop waits for that.
-func (nk *Names) Serve(netns, container string) (stop func(), err error) {
-	if nk.dns == nil {
+func (n *Names) Serve(netns, container string) (stop func(), err error) {
+	if n.dns == nil {
 		return func() {}, nil
 	}
 
 	// Different paths can name one namespace, which must be intercepted only once.
-	id, err := nk.opts.NetNSID(netns)
+	id, err := n.opts.NetNSID(netns)
 	if err != nil {
 		return nil, err
 	}
-	unlock, _ := nk.interceptions.netNSLocks.Lock(context.Background(), id)
+	unlock, _ := n.interceptions.netNSLocks.Lock(context.Background(), id)
 	defer unlock()
 
-	active := nk.interceptions.get(id)
+	active := n.interceptions.get(id)
 	if active == nil {
-		if active, err = nk.startInterception(id, netns, container); err != nil {
+		if active, err = n.startInterception(id, netns, container); err != nil {
 			return nil, err
 		}
 	}
 	active.users++
 	// The container's queries wait until its description is published.
-	nk.Wake()
+	n.Wake()
 
 	return sync.OnceFunc(func() {
-		unlock, _ := nk.interceptions.netNSLocks.Lock(context.Background(), id)
+		unlock, _ := n.interceptions.netNSLocks.Lock(context.Background(), id)
 		defer unlock()
 		active.users--
 		if active.users == 0 {
@@ -65,8 +65,8 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 
 // startInterception redirects the DNS queries of a network namespace, and serves them in a new goroutine. id identifies
 // the namespace, and netns is its path. The caller holds the lock for id.
-func (nk *Names) startInterception(id, netns, container string) (*interception, error) {
-	sockets, err := nk.opts.Intercept(netns)
+func (n *Names) startInterception(id, netns, container string) (*interception, error) {
+	sockets, err := n.opts.Intercept(netns)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +74,7 @@ func (nk *Names) startInterception(id, netns, container string) (*interception, 
 	ctx, cancel := context.WithCancel(context.Background())
 	active := &interception{stop: cancel, done: make(chan struct{})}
 	// The registration fails once Run has stopped all interceptions, because nothing would stop this one.
-	if !nk.interceptions.add(id, active) {
+	if !n.interceptions.add(id, active) {
 		cancel()
 		err := fmt.Errorf("intercept DNS queries: the router is shutting down: %w", context.Canceled)
 		return nil, errors.Join(err, sockets.Close())
@@ -82,9 +82,9 @@ func (nk *Names) startInterception(id, netns, container string) (*interception, 
 
 	go func() {
 		defer close(active.done)
-		defer nk.interceptions.remove(id)
-		if err := nk.dns.InterceptClient(ctx, sockets, nk.clients.sourceFor(container)); err != nil {
-			nk.opts.Log.Warn("DNS interception stopped; the container cannot resolve mesh names",
+		defer n.interceptions.remove(id)
+		if err := n.dns.InterceptClient(ctx, sockets, n.clients.sourceFor(container)); err != nil {
+			n.opts.Log.Warn("DNS interception stopped; the container cannot resolve mesh names",
 				"container", report.ShortContainer(container), "err", err)
 		}
 	}()

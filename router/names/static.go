@@ -18,8 +18,8 @@ import (
 var ErrNoSuchName = api.NotFound("`weft status dns` lists the names", "there is no such name to remove")
 
 // AliasWarnings returns the reasons why a CNAME record would not be served.
-func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
-	table := nk.zone.table.Load()
+func (n *Names) AliasWarnings(fqdn, target string) (out []string) {
+	table := n.zone.table.Load()
 	if slices.ContainsFunc(table.VisibleRecords(fqdn), func(o dns.Record) bool { return o.Addr.IsValid() }) {
 		out = append(out, fmt.Sprintf("%s has addresses, which take precedence over the alias", fqdn))
 	}
@@ -50,10 +50,10 @@ func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
 
 // Change adds static records, which belong to no container, and removes those that match remove. An added
 // record loses its health check, if it had one.
-func (nk *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool) error {
-	nk.mu.Lock()
-	defer nk.mu.Unlock()
-	return nk.changeLocked(add, nil, remove)
+func (n *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.changeLocked(add, nil, remove)
 }
 
 // changeLocked adds or removes static records: those that `weft dns-add` has created without a container. checks has
@@ -61,7 +61,7 @@ func (nk *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool
 // called twice for each record: for the state file, and for the memory.
 //
 // The state file is written first, so an error changes nothing. nk.mu must be held.
-func (nk *Names) changeLocked(
+func (n *Names) changeLocked(
 	add []payload.NameKey,
 	checks map[healthcheck.Target]healthcheck.Status,
 	remove func(payload.NameKey) bool,
@@ -71,7 +71,7 @@ func (nk *Names) changeLocked(
 	var del []string
 	newRecords := map[payload.NameKey]bool{}
 	for _, k := range add {
-		if !nk.staticRecords[k] {
+		if !n.staticRecords[k] {
 			newRecords[k] = true
 		}
 
@@ -96,12 +96,12 @@ func (nk *Names) changeLocked(
 
 	// The oplog has a limited size. When it is full, the records of containers are left out, but static ones never are.
 	// So static records are limited to staticRoom, or they would leave containers without names.
-	if free := max(0, nk.wanted.Load().staticRoom-len(nk.staticRecords)); len(newRecords) > free {
+	if free := max(0, n.wanted.Load().staticRoom-len(n.staticRecords)); len(newRecords) > free {
 		return api.Conflict("add them on another host, or remove some that `weft status dns` lists",
 			"this host's oplog has room for %d more records, not %d", free, len(newRecords))
 	}
 
-	for k := range nk.staticRecords {
+	for k := range n.staticRecords {
 		if remove != nil && remove(k) {
 			del = append(del, staticKey(k))
 		}
@@ -110,22 +110,22 @@ func (nk *Names) changeLocked(
 		return ErrNoSuchName
 	}
 
-	if err := nk.opts.File.Apply(bucketStatic, put, del); err != nil {
+	if err := n.opts.File.Apply(bucketStatic, put, del); err != nil {
 		return err
 	}
 
 	// The change is on disk, so repeat it in memory.
-	nk.staticChanges++
+	n.staticChanges++
 	for _, k := range add {
 		k.Container = "" // as in the state file, which does not store it
-		nk.staticRecords[k] = true
+		n.staticRecords[k] = true
 		// For a record without a check, the status is zero, which removes an earlier check.
-		nk.checks.Set(checkTarget(k), checks[checkTarget(k)])
+		n.checks.Set(checkTarget(k), checks[checkTarget(k)])
 	}
-	for k := range nk.staticRecords {
+	for k := range n.staticRecords {
 		if remove != nil && remove(k) {
-			delete(nk.staticRecords, k)
-			nk.checks.Set(checkTarget(k), healthcheck.Status{})
+			delete(n.staticRecords, k)
+			n.checks.Set(checkTarget(k), healthcheck.Status{})
 		}
 	}
 	return nil
@@ -177,10 +177,10 @@ func loadStatic(db statedb.Store, checks *healthcheck.Monitor) (map[payload.Name
 }
 
 // Static returns the sorted static names of an address.
-func (nk *Names) Static(ip netip.Addr) (found []string) {
-	nk.mu.Lock()
-	defer nk.mu.Unlock()
-	for k := range nk.staticRecords {
+func (n *Names) Static(ip netip.Addr) (found []string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for k := range n.staticRecords {
 		if k.Addr == ip {
 			found = append(found, k.Name)
 		}

@@ -4,7 +4,7 @@ import "weft/dns"
 
 // Table returns the current records of all hosts, even if DNS is disabled, and a channel that is closed when they
 // change.
-func (nk *Names) Table() (_ *dns.Table, changed <-chan struct{}) {
-	changed = nk.zone.changed.Next()
-	return nk.zone.table.Load(), changed
+func (n *Names) Table() (_ *dns.Table, changed <-chan struct{}) {
+	changed = n.zone.changed.Next()
+	return n.zone.table.Load(), changed
 }

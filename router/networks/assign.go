@@ -232,56 +232,56 @@ func (r Registry) newSubnetSearch(name string, space Space) subnetSearch {
 
 // bestSubnet returns the subnet that is reserved for the name, or else a spare one, or else the most available
 // candidate.
-func (c subnetSearch) bestSubnet() (subnet netip.Prefix, ok bool) {
-	available := newAvailability(c.space, slices.Concat(c.taken, c.reservedForOthers))
-	if c.reservedForName.IsValid() && available.hasReserve(c.reservedForName) && c.isFree(c.reservedForName) {
-		return c.reservedForName, true
+func (s subnetSearch) bestSubnet() (subnet netip.Prefix, ok bool) {
+	available := newAvailability(s.space, slices.Concat(s.taken, s.reservedForOthers))
+	if s.reservedForName.IsValid() && available.hasReserve(s.reservedForName) && s.isFree(s.reservedForName) {
+		return s.reservedForName, true
 	}
-	if c.space.Spare != nil {
-		for p := range c.space.Spare {
-			if available.isPreferred(p) && c.isFree(p) {
+	if s.space.Spare != nil {
+		for p := range s.space.Spare {
+			if available.isPreferred(p) && s.isFree(p) {
 				return p, true
 			}
 		}
 	}
 
-	if subnet, ok = c.firstFree(available.isPreferred); ok {
+	if subnet, ok = s.firstFree(available.isPreferred); ok {
 		return subnet, true
 	}
 	// A network that waits for an unreachable owner is better than one that leaves the default subnet nothing.
-	if subnet, ok = c.firstFree(available.isUnreachable); ok {
+	if subnet, ok = s.firstFree(available.isUnreachable); ok {
 		return subnet, true
 	}
-	return c.firstFree(netip.Prefix.IsValid)
+	return s.firstFree(netip.Prefix.IsValid)
 }
 
 // firstFree returns the first free subnet for which fits returns true. The one that is reserved for the name comes
 // first, and those reserved for other names last.
-func (c subnetSearch) firstFree(fits func(netip.Prefix) bool) (subnet netip.Prefix, ok bool) {
-	usable := func(p netip.Prefix) bool { return fits(p) && c.isFree(p) }
-	if c.reservedForName.IsValid() && usable(c.reservedForName) {
-		return c.reservedForName, true
+func (s subnetSearch) firstFree(fits func(netip.Prefix) bool) (subnet netip.Prefix, ok bool) {
+	usable := func(p netip.Prefix) bool { return fits(p) && s.isFree(p) }
+	if s.reservedForName.IsValid() && usable(s.reservedForName) {
+		return s.reservedForName, true
 	}
 
-	for p := range candidates(c.name, c.space.Range) {
-		if !c.isReserved(p) && usable(p) {
+	for p := range candidates(s.name, s.space.Range) {
+		if !s.isReserved(p) && usable(p) {
 			return p, true
 		}
 	}
-	for p := range candidates(c.name, c.space.Range) {
-		if c.isReserved(p) && usable(p) {
+	for p := range candidates(s.name, s.space.Range) {
+		if s.isReserved(p) && usable(p) {
 			return p, true
 		}
 	}
 	return netip.Prefix{}, false
 }
 
-func (c subnetSearch) isReserved(p netip.Prefix) bool {
-	return slices.ContainsFunc(c.reservedForOthers, p.Overlaps)
+func (s subnetSearch) isReserved(p netip.Prefix) bool {
+	return slices.ContainsFunc(s.reservedForOthers, p.Overlaps)
 }
 
-func (c subnetSearch) isFree(p netip.Prefix) bool {
-	return !slices.ContainsFunc(c.taken, p.Overlaps) && !c.space.Occupied(p)
+func (s subnetSearch) isFree(p netip.Prefix) bool {
+	return !slices.ContainsFunc(s.taken, p.Overlaps) && !s.space.Occupied(p)
 }
 
 // describeRetained returns a clause that names the subnets that removed hosts keep in use, or "" if there are none.

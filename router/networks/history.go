@@ -140,9 +140,9 @@ func indexNetworks(all []payload.Network) networkIndex {
 }
 
 // supersedes reports whether a network's name has another subnet, or its subnet another name.
-func (x networkIndex) supersedes(k networkKey) bool {
-	return slices.ContainsFunc(x.subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
-		slices.ContainsFunc(x.names[k.Subnet], func(name string) bool { return name != k.Name })
+func (idx networkIndex) supersedes(k networkKey) bool {
+	return slices.ContainsFunc(idx.subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
+		slices.ContainsFunc(idx.names[k.Subnet], func(name string) bool { return name != k.Name })
 }
 
 // recordOfRemoved returns the next record of a network that no longer exists, and whether to keep it. The first row

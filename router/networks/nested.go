@@ -45,8 +45,8 @@ func isNested(subnet, outer netip.Prefix) bool {
 }
 
 // hasNested reports whether any of some sorted subnets is nested in one that this host uses.
-func (v selection) hasNested(subnets []netip.Prefix) bool {
-	for outer := range v.usedNetworks {
+func (s selection) hasNested(subnets []netip.Prefix) bool {
+	for outer := range s.usedNetworks {
 		// The subnets inside outer directly follow it in this order.
 		i, _ := slices.BinarySearchFunc(subnets, outer, netip.Prefix.Compare)
 		for ; i < len(subnets) && outer.Contains(subnets[i].Addr()); i++ {
@@ -60,7 +60,7 @@ func (v selection) hasNested(subnets []netip.Prefix) bool {
 
 // exemptNested subtracts a peer's nested subnets from the subnets in which it is refused, and returns the sorted rest.
 // It also returns the nested subnets that both hosts use and that it could not exempt.
-func (n localSubnets) exemptNested(
+func (s localSubnets) exemptNested(
 	refused []netip.Prefix, p peerSubnets,
 ) (rest []netip.Prefix, blocked []blockedSubnet) {
 	for _, outer := range refused {
@@ -71,11 +71,11 @@ func (n localSubnets) exemptNested(
 				continue
 			}
 
-			obstacle := n.exemptionObstacle(subnet, p)
+			obstacle := s.exemptionObstacle(subnet, p)
 			if obstacle == "" {
 				exempt = append(exempt, subnet)
-			} else if slices.Contains(n.inUse, subnet) {
-				blocked = append(blocked, blockedSubnet{subnet, n.used[outer][0], obstacle})
+			} else if slices.Contains(s.inUse, subnet) {
+				blocked = append(blocked, blockedSubnet{subnet, s.used[outer][0], obstacle})
 			}
 		}
 		rest = append(rest, prefixes.Subtract(outer, exempt)...)
@@ -85,14 +85,14 @@ func (n localSubnets) exemptNested(
 
 // exemptionObstacle returns why an address of a wider subnet may lie in a nested one, or "" if none does. Peers do not
 // announce all their addresses, so any wider subnet on the peer counts.
-func (n localSubnets) exemptionObstacle(subnet netip.Prefix, p peerSubnets) string {
-	for _, a := range n.addresses {
+func (s localSubnets) exemptionObstacle(subnet netip.Prefix, p peerSubnets) string {
+	for _, a := range s.addresses {
 		if a.Addr.Bits() < subnet.Bits() && subnet.Contains(a.Addr.Addr()) {
 			return "this host has addresses of a wider subnet inside it"
 		}
 	}
 	for _, wider := range p.inUse {
-		if isNested(subnet, wider) && isNested(wider, n.meshRange) {
+		if isNested(subnet, wider) && isNested(wider, s.meshRange) {
 			return fmt.Sprintf("%v is in use there for another network", wider)
 		}
 	}

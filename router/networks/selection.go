@@ -177,7 +177,7 @@ func isInside(a Address, subnet netip.Prefix) bool {
 }
 
 // excludes reports whether n conflicts with the network that this host has selected for its subnet.
-func (v selection) excludes(n payload.Network) bool { return conflicts(n, v.networkBySubnet[n.Subnet]) }
+func (s selection) excludes(n payload.Network) bool { return conflicts(n, s.networkBySubnet[n.Subnet]) }
 
 // recordedNetworks returns the network that each local address was allocated for. Subnets are reused, so an address's
 // subnet alone does not tell. The source is the last selection, which is the previous result of this computation.
@@ -261,15 +261,15 @@ func (in selectionInput) selectNetworks(byAddr map[netip.Prefix]payload.Network)
 }
 
 // isMisplaced reports whether the selection disconnects an address.
-func (v selection) isMisplaced(addr netip.Prefix) bool {
-	return slices.ContainsFunc(v.misplaced, func(m Misplaced) bool { return m.Addr == addr })
+func (s selection) isMisplaced(addr netip.Prefix) bool {
+	return slices.ContainsFunc(s.misplaced, func(m Misplaced) bool { return m.Addr == addr })
 }
 
 // holdersBySubnet returns, by subnet, the holders of the connected addresses that Docker has not requested.
-func (v selection) holdersBySubnet(addresses []Address) map[netip.Prefix][]string {
+func (s selection) holdersBySubnet(addresses []Address) map[netip.Prefix][]string {
 	held := map[netip.Prefix][]string{}
 	for _, a := range addresses {
-		if !a.OnDocker && !v.isMisplaced(a.Addr) {
+		if !a.OnDocker && !s.isMisplaced(a.Addr) {
 			held[a.Addr.Masked()] = append(held[a.Addr.Masked()], a.Holder)
 		}
 	}
@@ -278,9 +278,9 @@ func (v selection) holdersBySubnet(addresses []Address) map[netip.Prefix][]strin
 
 // useEntries returns the entries of useKind. They name the networks that this host uses a subnet for, where peers
 // cannot infer that from its Docker networks: one of those is excluded, or it has none in the subnet.
-func (v selection) useEntries(local bySubnet) (out []payload.Network) {
-	for subnet, used := range v.usedNetworks {
-		overruled := slices.ContainsFunc(local[subnet], v.excludes)
+func (s selection) useEntries(local bySubnet) (out []payload.Network) {
+	for subnet, used := range s.usedNetworks {
+		overruled := slices.ContainsFunc(local[subnet], s.excludes)
 		withoutDocker := len(local[subnet]) == 0 && used[0].Assigned
 		if overruled || withoutDocker {
 			out = append(out, used...)
@@ -294,12 +294,12 @@ func (v selection) useEntries(local bySubnet) (out []payload.Network) {
 //
 // After a partition, packets flow before the oplogs have synced. So if strict is set, an assigned subnet is refused
 // until the peer has announced the same name, and not only once it has announced a different name.
-func (v selection) refusedSubnets(peerNetworks bySubnet, strict bool) (out []netip.Prefix) {
-	for _, subnet := range slices.SortedFunc(maps.Keys(v.usedNetworks), netip.Prefix.Compare) {
+func (s selection) refusedSubnets(peerNetworks bySubnet, strict bool) (out []netip.Prefix) {
+	for _, subnet := range slices.SortedFunc(maps.Keys(s.usedNetworks), netip.Prefix.Compare) {
 		// One name in common is enough, because networks that share an explicit subnet are one network.
 		agrees, disagrees, assigned := false, false, false
 		theirs := peerNetworks[subnet]
-		for _, n := range v.usedNetworks[subnet] {
+		for _, n := range s.usedNetworks[subnet] {
 			_, hasConflict := firstConflict(theirs, n)
 			agrees = agrees || hasName(theirs, n.Name)
 			disagrees = disagrees || hasConflict

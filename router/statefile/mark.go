@@ -37,8 +37,8 @@ const (
 const MayLack Staleness = "a page of the state file was damaged, and its last change may be missing"
 
 // isContradiction reports whether d is evidence that the state is stale.
-func (d Staleness) isContradiction() bool {
-	return d != upToDate && d != New && d != Rebooted && d != Away && d != Asleep
+func (s Staleness) isContradiction() bool {
+	return s != upToDate && s != New && s != Rebooted && s != Away && s != Asleep
 }
 
 const (

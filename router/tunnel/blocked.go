@@ -25,34 +25,34 @@ const (
 
 // UDPBlockedHosts returns, for each live host without a tunnel, a message naming the UDP ports to open. Joins use TCP
 // and gossip travels via other hosts, so a firewall that blocks UDP would otherwise go unnoticed.
-func (t *Manager) UDPBlockedHosts(st *mesh.State) map[peer.ID]string {
+func (m *Manager) UDPBlockedHosts(st *mesh.State) map[peer.ID]string {
 	out := map[peer.ID]string{}
 	now := time.Now()
-	planned := t.plannedPeers()
+	planned := m.plannedPeers()
 	for _, p := range planned {
-		if t.answersProbes(now, p) {
+		if m.answersProbes(now, p) {
 			continue
 		}
 
 		host, _ := st.Host(p.ID)
-		if endpoint, blocked := t.udpBlocked(now, host, p); blocked {
+		if endpoint, blocked := m.udpBlocked(now, host, p); blocked {
 			// A loopback endpoint belongs to a relay, so the message names the host's first candidate instead.
 			if endpoint.Addr().Unmap().IsLoopback() && len(p.Candidates) > 0 {
 				endpoint = p.Candidates[0]
 			}
-			out[p.ID] = "no tunnel, " + openPortsAdvice(t.opts.Port, endpoint)
+			out[p.ID] = "no tunnel, " + openPortsAdvice(m.opts.Port, endpoint)
 		}
 	}
 	return out
 }
 
 // ClosedNotices formats UDPBlockedHosts as notices, and adds the hosts whose tunnel has fallen back to TCP.
-func (t *Manager) ClosedNotices(st *mesh.State) []report.Notice {
-	reasons := t.UDPBlockedHosts(st)
-	planned := t.plannedPeers()
+func (m *Manager) ClosedNotices(st *mesh.State) []report.Notice {
+	reasons := m.UDPBlockedHosts(st)
+	planned := m.plannedPeers()
 	for _, p := range planned {
-		if t.usesTCPFallback(p) && len(p.Candidates) > 0 && reasons[p.ID] == "" {
-			reasons[p.ID] = "a slow tunnel by TCP, " + openPortsAdvice(t.opts.Port, p.Candidates[0])
+		if m.usesTCPFallback(p) && len(p.Candidates) > 0 && reasons[p.ID] == "" {
+			reasons[p.ID] = "a slow tunnel by TCP, " + openPortsAdvice(m.opts.Port, p.Candidates[0])
 		}
 	}
 
@@ -67,38 +67,38 @@ func (t *Manager) ClosedNotices(st *mesh.State) []report.Notice {
 
 // usesTCPFallback reports whether a peer has a TCP fallback connection and no working direct path. An unused connection
 // stays open for a while.
-func (t *Manager) usesTCPFallback(p Peer) bool {
+func (m *Manager) usesTCPFallback(p Peer) bool {
 	// A relay path reports the host itself as its relay while it uses TCP.
-	if _, via, _ := t.relays.Way(p.ID); via != p.ID {
+	if _, via, _ := m.relays.Way(p.ID); via != p.ID {
 		return false
 	}
-	relayed, lost, _ := t.reachability(time.Now(), p.ID, p.Config.PublicKey)
-	_, session := t.cachedStatus(p.Config.PublicKey)
+	relayed, lost, _ := m.reachability(time.Now(), p.ID, p.Config.PublicKey)
+	_, session := m.cachedStatus(p.Config.PublicKey)
 	return relayed || lost || !session
 }
 
 // answersProbes reports whether a peer has no unanswered probe.
-func (t *Manager) answersProbes(now time.Time, p Peer) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	asked, _ := t.statuses[p.Config.PublicKey].path.Unanswered(now)
+func (m *Manager) answersProbes(now time.Time, p Peer) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	asked, _ := m.statuses[p.Config.PublicKey].path.Unanswered(now)
 	return asked == 0
 }
 
 // udpBlocked returns the endpoint last probed, and reports whether a host is known to be alive although its tunnel has
 // been silent for too long.
-func (t *Manager) udpBlocked(now time.Time, host mesh.Host, p Peer) (netip.AddrPort, bool) {
+func (m *Manager) udpBlocked(now time.Time, host mesh.Host, p Peer) (netip.AddrPort, bool) {
 	// Five round trips allow for a handshake, a ping, and one loss.
-	timeout := t.Timeout(p.ID, blockedAfterJoin, 5)
+	timeout := m.Timeout(p.ID, blockedAfterJoin, 5)
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	tunnel := t.statuses[p.Config.PublicKey]
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	tunnel := m.statuses[p.Config.PublicKey]
 	silentFor, lastReceived := tunnel.path.Unanswered(now)
 	// In a large mesh, the other host may not have added this one yet.
-	silentFor -= 2 * searchGrace(len(t.planned), false)
+	silentFor -= 2 * searchGrace(len(m.planned), false)
 
-	joinedAt := t.observedJoins[p.ID].joinedAt
+	joinedAt := m.observedJoins[p.ID].joinedAt
 	switch {
 	case !tunnel.Endpoint.IsValid(), host.Liveness == mesh.Stopped:
 		return netip.AddrPort{}, false

@@ -12,10 +12,10 @@ import (
 // PlanClients sets the desired peers that are WireGuard clients rather than hosts. They share the device with the
 // hosts, but are never probed or relayed. A client's Endpoint and Keepalive serve only to begin the first handshake
 // when the device gets that peer.
-func (t *Manager) PlanClients(clients []wireguard.PeerConfig) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.clients = clients
+func (m *Manager) PlanClients(clients []wireguard.PeerConfig) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.clients = clients
 }
 
 // clientCallTime is how long the device calls a new client, which means that keepalives make it initiate handshakes.
@@ -25,18 +25,18 @@ const clientCallTime = time.Minute
 
 // withClients returns the hosts' configurations plus those of the clients, and records which clients are still being
 // called. A planned host keeps its key, even between Plan and PlanClients.
-func (t *Manager) withClients(hosts []wireguard.PeerConfig) []wireguard.PeerConfig {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (m *Manager) withClients(hosts []wireguard.PeerConfig) []wireguard.PeerConfig {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	calling := map[peer.Key]time.Time{}
-	for _, client := range t.clients {
-		if _, taken := t.owners[client.PublicKey]; taken {
+	for _, client := range m.clients {
+		if _, taken := m.owners[client.PublicKey]; taken {
 			continue
 		}
 
-		status, onDevice := t.statuses[client.PublicKey]
-		since := t.callingSince[client.PublicKey]
+		status, onDevice := m.statuses[client.PublicKey]
+		since := m.callingSince[client.PublicKey]
 		// A client that the device already has may have roamed, so its endpoint is left alone.
 		if onDevice {
 			client.Endpoint = netip.AddrPort{}
@@ -54,16 +54,16 @@ func (t *Manager) withClients(hosts []wireguard.PeerConfig) []wireguard.PeerConf
 		hosts = append(hosts, client)
 	}
 
-	t.callingSince = calling
+	m.callingSince = calling
 	return hosts
 }
 
 // PeerStatus returns the last polled status of the device's peer with key k. It is zero if there is none. Steps of
 // the wall clock do not change the age of its LastHandshake.
-func (t *Manager) PeerStatus(k peer.Key) wireguard.PeerStatus {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	h := t.statuses[k]
+func (m *Manager) PeerStatus(k peer.Key) wireguard.PeerStatus {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	h := m.statuses[k]
 	h.LastHandshake = h.path.LastHandshake(time.Now())
 	return h.PeerStatus
 }

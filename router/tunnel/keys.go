@@ -19,12 +19,12 @@ type KeyConflict struct {
 	Proven bool    // Owner has proven possession of the key; otherwise neither has
 }
 
-func (d KeyConflict) Error() string {
+func (c KeyConflict) Error() string {
 	why := "and neither proves that it has it"
-	if d.Proven {
+	if c.Proven {
 		why = "which has proven that it has it"
 	}
-	return fmt.Sprintf("host %v names the WireGuard key of %v, %s: %v gets no tunnel", d.Host, d.Owner, why, d.Host)
+	return fmt.Sprintf("host %v names the WireGuard key of %v, %s: %v gets no tunnel", c.Host, c.Owner, why, c.Host)
 }
 
 // KeyOwners assigns each WireGuard key to one host, regardless of the order of hosts. It prefers a host that proves
@@ -89,13 +89,13 @@ func DisputeNotices(disputes []KeyConflict) []report.Notice {
 }
 
 // reportNewDisputes reports each new dispute to the mesh once. applyMu is held.
-func (t *Manager) reportNewDisputes(disputes []KeyConflict) {
+func (m *Manager) reportNewDisputes(disputes []KeyConflict) {
 	current := make(map[KeyConflict]bool, len(disputes))
 	for _, d := range disputes {
 		current[d] = true
-		if !t.disputes[d] {
-			t.mesh.RejectKey(d.Host, d)
+		if !m.disputes[d] {
+			m.mesh.RejectKey(d.Host, d)
 		}
 	}
-	t.disputes = current
+	m.disputes = current
 }

@@ -101,35 +101,35 @@ func (n *natTraversal) advanceSearch(
 
 // sendProbes sends each probe, authenticated with the peer's preshared key, to its endpoint. The map's keys are the
 // nonces. It sends nothing if the prober cannot be opened.
-func (t *Manager) sendProbes(p Peer, probes map[uint64]pendingProbe) {
+func (m *Manager) sendProbes(p Peer, probes map[uint64]pendingProbe) {
 	if len(probes) == 0 {
 		return
 	}
-	if open := t.ensureProber(); !open {
+	if open := m.ensureProber(); !open {
 		return
 	}
 
 	for nonce, probe := range probes {
-		packet := wireguard.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
-		if err := t.nat.prober.Send(packet, probe.endpoint); err != nil {
-			t.opts.Log.Debug("cannot probe a peer",
+		packet := wireguard.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, m.opts.Key)
+		if err := m.nat.prober.Send(packet, probe.endpoint); err != nil {
+			m.opts.Log.Debug("cannot probe a peer",
 				"peer", p.ID.String(), "endpoint", probe.endpoint.String(), "err", err)
 		}
 	}
 }
 
 // ensureProber opens the prober, and reports whether there is one.
-func (t *Manager) ensureProber() bool {
-	r := &t.nat
+func (m *Manager) ensureProber() bool {
+	r := &m.nat
 	if r.prober != nil {
 		return true
 	}
 
-	prober, err := t.openProber(t.opts.Port)
+	prober, err := m.openProber(m.opts.Port)
 	if err != nil {
 		// The cause may pass, as a lack of descriptors does, so the next call tries again.
 		if !r.openFailed {
-			t.opts.Log.Warn("NAT traversal is disabled: cannot open the probe socket", "err", err)
+			m.opts.Log.Warn("NAT traversal is disabled: cannot open the probe socket", "err", err)
 		}
 		r.openFailed = true
 		return false
@@ -137,7 +137,7 @@ func (t *Manager) ensureProber() bool {
 
 	r.prober, r.openFailed = prober, false
 	r.receivers.Go(func() {
-		prober.Receive(func(body []byte, from netip.AddrPort) { t.handleProbe(prober, body, from) })
+		prober.Receive(func(body []byte, from netip.AddrPort) { m.handleProbe(prober, body, from) })
 	})
 	return true
 }
@@ -153,16 +153,16 @@ func (n *natTraversal) closeProber() {
 
 // handleProbe handles a datagram that the prober has received: it answers a peer's probe, or records a peer's reply. It
 // ignores anything that a planned peer has not authenticated.
-func (t *Manager) handleProbe(prober *wireguard.Prober, body []byte, from netip.AddrPort) {
+func (m *Manager) handleProbe(prober *wireguard.Prober, body []byte, from netip.AddrPort) {
 	// The source address may be any NAT's, so a tag in the probe selects the peer whose preshared key verifies it.
 	tag, ok := wireguard.CutProbeTag(body)
 	if !ok {
 		return
 	}
 
-	t.mu.Lock()
-	byTag := t.byTag
-	t.mu.Unlock()
+	m.mu.Lock()
+	byTag := m.byTag
+	m.mu.Unlock()
 	p, ok := byTag()[tag]
 	if !ok {
 		return
@@ -174,7 +174,7 @@ func (t *Manager) handleProbe(prober *wireguard.Prober, body []byte, from netip.
 	}
 
 	now := time.Now()
-	nat := &t.nat
+	nat := &m.nat
 	if !probe.Answer {
 		// The source of the peer's probe is a port that its NAT has opened towards this host, so it is worth probing
 		// too.
@@ -184,16 +184,16 @@ func (t *Manager) handleProbe(prober *wireguard.Prober, body []byte, from netip.
 		}
 		nat.mu.Unlock()
 
-		reply := wireguard.Probe{Answer: true, Nonce: probe.Nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
+		reply := wireguard.Probe{Answer: true, Nonce: probe.Nonce}.Append(nil, p.Config.PresharedKey, m.opts.Key)
 		if err := prober.Send(reply, from); err != nil {
-			t.opts.Log.Debug("cannot reply to a probe", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
+			m.opts.Log.Debug("cannot reply to a probe", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
 		}
 		return
 	}
 
 	// A reply shows that a direct path is open. Wake Run, so that it need not wait for the next poll.
 	if nat.recordReply(now, p.Config.PublicKey, probe.Nonce) {
-		t.NotifyNewPath()
+		m.NotifyNewPath()
 	}
 }
 

@@ -27,7 +27,7 @@ type rttSample struct {
 
 // Ping sends the given number of pings through the tunnel to each host, concurrently, and waits for the replies. Hosts
 // that do not reply are omitted.
-func (t *Manager) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]wireguard.PingResult, error) {
+func (m *Manager) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]wireguard.PingResult, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
@@ -36,65 +36,65 @@ func (t *Manager) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer
 	timeout := minPingWait
 	addrs := make([]netip.Addr, len(ids))
 	for i, id := range ids {
-		addrs[i] = t.controlPrefixOf(id).Addr()
-		timeout = max(timeout, t.Timeout(id, minPingWait, 2))
+		addrs[i] = m.controlPrefixOf(id).Addr()
+		timeout = max(timeout, m.Timeout(id, minPingWait, 2))
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	byAddr, err := wireguard.Ping(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, addrs...)
+	byAddr, err := wireguard.Ping(ctx, m.controlPrefixOf(m.opts.ID).Addr(), pings, addrs...)
 
 	out := make(map[peer.ID]wireguard.PingResult, len(byAddr))
 	for i, id := range ids {
 		if trips, ok := byAddr[addrs[i]]; ok {
 			out[id] = trips
-			t.recordRTT(id, trips.Fastest)
+			m.recordRTT(id, trips.Fastest)
 		}
 	}
 	return out, err
 }
 
-func (t *Manager) recordRTT(id peer.ID, rtt time.Duration) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if _, planned := t.keys[id]; planned {
-		t.rtts[id] = rttSample{rtt, time.Now()}
+func (m *Manager) recordRTT(id peer.ID, rtt time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, planned := m.keys[id]; planned {
+		m.rtts[id] = rttSample{rtt, time.Now()}
 	}
 }
 
 // pingedRTT returns the RTT of a recent ping to a host, or zero.
-func (t *Manager) pingedRTT(id peer.ID) time.Duration {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if sample := t.rtts[id]; time.Since(sample.measuredAt) < rttLifetime {
+func (m *Manager) pingedRTT(id peer.ID) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if sample := m.rtts[id]; time.Since(sample.measuredAt) < rttLifetime {
 		return sample.rtt
 	}
 	return 0
 }
 
 // expectedRTT returns the RTT to allow for, or zero if none is known. mu must not be held.
-func (t *Manager) expectedRTT(id peer.ID) time.Duration {
-	rtt := t.pingedRTT(id)
-	if t.mesh != nil {
-		rtt = max(rtt, t.mesh.RTT(id))
+func (m *Manager) expectedRTT(id peer.ID) time.Duration {
+	rtt := m.pingedRTT(id)
+	if m.mesh != nil {
+		rtt = max(rtt, m.mesh.RTT(id))
 	}
 	return min(rtt, maxRTT)
 }
 
 // Timeout returns how long to wait for a host: the time of so many round trips, but at least minimum.
-func (t *Manager) Timeout(id peer.ID, minimum time.Duration, roundTrips float64) time.Duration {
-	return max(minimum, time.Duration(roundTrips*float64(t.expectedRTT(id))))
+func (m *Manager) Timeout(id peer.ID, minimum time.Duration, roundTrips float64) time.Duration {
+	return max(minimum, time.Duration(roundTrips*float64(m.expectedRTT(id))))
 }
 
 // pingInBackground pings hosts without waiting. Their replies show in the device's counters. Only Run's goroutine calls
 // it.
-func (t *Manager) pingInBackground(ctx context.Context, ids ...peer.ID) {
+func (m *Manager) pingInBackground(ctx context.Context, ids ...peer.ID) {
 	if len(ids) == 0 {
 		return
 	}
-	t.pings.Go(func() {
-		if _, err := t.Ping(ctx, 1, ids...); err != nil {
-			t.opts.Log.Debug("cannot ping silent peers", "err", err)
+	m.pings.Go(func() {
+		if _, err := m.Ping(ctx, 1, ids...); err != nil {
+			m.opts.Log.Debug("cannot ping silent peers", "err", err)
 		}
 	})
 }

@@ -119,30 +119,30 @@ func addressIn(p netip.Prefix) partialValue {
 }
 
 // masked returns the field with the bits outside mask cleared.
-func (f partialValue) masked(mask []byte) partialValue {
-	if len(mask) > len(f.value) {
+func (v partialValue) masked(mask []byte) partialValue {
+	if len(mask) > len(v.value) {
 		return partialValue{}
 	}
 	out := partialValue{make([]byte, len(mask)), make([]byte, len(mask))}
 	for i, m := range mask {
-		out.value[i] = f.value[i] & m
-		out.knownBits[i] = f.knownBits[i] | ^m
+		out.value[i] = v.value[i] & m
+		out.knownBits[i] = v.knownBits[i] | ^m
 	}
 	return out
 }
 
 // startsWith compares the first bytes of the field.
-func (f partialValue) startsWith(value []byte) certainty {
-	if len(value) > len(f.value) {
+func (v partialValue) startsWith(value []byte) certainty {
+	if len(value) > len(v.value) {
 		return maybe
 	}
 
 	result := always
 	for i, b := range value {
-		if (b^f.value[i])&f.knownBits[i] != 0 {
+		if (b^v.value[i])&v.knownBits[i] != 0 {
 			return never
 		}
-		if f.knownBits[i] != 0xff {
+		if v.knownBits[i] != 0xff {
 			result = maybe
 		}
 	}

@@ -57,17 +57,17 @@ func mappedEffect(value []byte) (e effect, chain string) {
 }
 
 // bounds returns the lowest and the highest value that the field can have.
-func (f partialValue) bounds() (low, high []byte) {
-	for i, b := range f.value {
-		low = append(low, b&f.knownBits[i])
-		high = append(high, b|^f.knownBits[i])
+func (v partialValue) bounds() (low, high []byte) {
+	for i, b := range v.value {
+		low = append(low, b&v.knownBits[i])
+		high = append(high, b|^v.knownBits[i])
 	}
 	return low, high
 }
 
 // atLeast compares the field with a value of the same length.
-func (f partialValue) atLeast(value []byte) certainty {
-	low, high := f.bounds()
+func (v partialValue) atLeast(value []byte) certainty {
+	low, high := v.bounds()
 	switch {
 	case len(value) != len(low):
 		return maybe
@@ -80,8 +80,8 @@ func (f partialValue) atLeast(value []byte) certainty {
 }
 
 // atMost compares the field with a value of the same length.
-func (f partialValue) atMost(value []byte) certainty {
-	low, high := f.bounds()
+func (v partialValue) atMost(value []byte) certainty {
+	low, high := v.bounds()
 	switch {
 	case len(value) != len(low):
 		return maybe
@@ -94,27 +94,27 @@ func (f partialValue) atMost(value []byte) certainty {
 }
 
 // compare evaluates a comparison of nftables.
-func (f partialValue) compare(op expr.CmpOp, value []byte) certainty {
+func (v partialValue) compare(op expr.CmpOp, value []byte) certainty {
 	switch op {
 	case expr.CmpOpEq, expr.CmpOpNeq:
-		return f.startsWith(value).invertedIf(op == expr.CmpOpNeq)
+		return v.startsWith(value).invertedIf(op == expr.CmpOpNeq)
 	case expr.CmpOpGte, expr.CmpOpLt:
-		return f.atLeast(value).invertedIf(op == expr.CmpOpLt)
+		return v.atLeast(value).invertedIf(op == expr.CmpOpLt)
 	case expr.CmpOpLte, expr.CmpOpGt:
-		return f.atMost(value).invertedIf(op == expr.CmpOpGt)
+		return v.atMost(value).invertedIf(op == expr.CmpOpGt)
 	}
 	return maybe
 }
 
 // lookUp reports how certain the value is to be in a set, and also returns the element if it is certain.
-func (f partialValue) lookUp(elements []nftables.SetElement) (certainty, nftables.SetElement) {
+func (v partialValue) lookUp(elements []nftables.SetElement) (certainty, nftables.SetElement) {
 	// The keys of a concatenation are longer than the value, whose other fields are unknown.
-	otherLength := func(e nftables.SetElement) bool { return len(e.Key) != len(f.value) }
+	otherLength := func(e nftables.SetElement) bool { return len(e.Key) != len(v.value) }
 	if slices.ContainsFunc(elements, otherLength) {
 		return maybe, nftables.SetElement{}
 	}
 	if slices.ContainsFunc(elements, func(e nftables.SetElement) bool { return e.IntervalEnd }) {
-		return f.lookUpInterval(elements)
+		return v.lookUpInterval(elements)
 	}
 
 	// A single element may start an interval that has no end, and a set without elements may have failed to be read.
@@ -123,7 +123,7 @@ func (f partialValue) lookUp(elements []nftables.SetElement) (certainty, nftable
 		result = maybe
 	}
 	for _, e := range elements {
-		result = max(result, f.startsWith(e.Key))
+		result = max(result, v.startsWith(e.Key))
 		if result == always {
 			return always, e
 		}
@@ -133,10 +133,10 @@ func (f partialValue) lookUp(elements []nftables.SetElement) (certainty, nftable
 
 // lookUpInterval is lookUp for a set whose elements are the first key of each interval, and the first key after it. The
 // nearest element at or below the value decides.
-func (f partialValue) lookUpInterval(elements []nftables.SetElement) (certainty, nftables.SetElement) {
+func (v partialValue) lookUpInterval(elements []nftables.SetElement) (certainty, nftables.SetElement) {
 	nearest := nftables.SetElement{IntervalEnd: true}
 	for _, e := range elements {
-		switch f.atLeast(e.Key) {
+		switch v.atLeast(e.Key) {
 		case never:
 		case maybe:
 			return maybe, nftables.SetElement{}

@@ -31,8 +31,8 @@ type lease struct {
 }
 
 // isPending reports whether the address is on its way to a container.
-func (s *lease) isPending() bool {
-	return s.phase == issued || s.phase == created || s.phase == joining
+func (l *lease) isPending() bool {
+	return l.phase == issued || l.phase == created || l.phase == joining
 }
 
 // Leases tracks the addresses that Docker holds. The zero value is empty. It is not stored: after a restart, call

@@ -28,8 +28,8 @@ type Listed struct {
 }
 
 // isEntitledTo reports whether the container is still entitled to the address that is kept for it.
-func (c Listed) isEntitledTo(k Kept) bool {
-	static, connected := c.Networks[k.Network]
+func (l Listed) isEntitledTo(k Kept) bool {
+	static, connected := l.Networks[k.Network]
 	// The container may have been reconnected with another address.
 	if static.IsValid() || k.Static {
 		return static == k.Addr

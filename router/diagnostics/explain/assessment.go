@@ -187,9 +187,9 @@ func (ex *Explainer) judgeQuery(ctx context.Context, p access.Plan, q query) ass
 }
 
 // judgePolicies adds the effects of the network policies for one source.
-func (v *assessment) judgePolicies(cfg host.Config, q query, i int) {
-	twin := func(a netip.Addr) netip.Addr { return cmp.Or(cfg.IPv6.Addr(a), a) }
-	s, source := &v.Sources[i], q.Sources[i]
+func (a *assessment) judgePolicies(cfg host.Config, q query, i int) {
+	twin := func(addr netip.Addr) netip.Addr { return cmp.Or(cfg.IPv6.Addr(addr), addr) }
+	s, source := &a.Sources[i], q.Sources[i]
 	for family, ends := range [][2]netip.Addr{ipv4: {source, q.Target}, ipv6: {twin(source), twin(q.Target)}} {
 		egress, ingress := cfg.Policy.Decide(ends[0], ends[1], cfg.IPv6, q.Proto, q.Port)
 		s.Egress[family], s.Ingress[family] = policyEffectOf(egress), policyEffectOf(ingress)
@@ -229,8 +229,8 @@ func (ex *Explainer) requestAssessment(ctx context.Context, to peer.ID, q query)
 }
 
 // isNode reports whether an address is that of the node that gave the assessment.
-func (v assessment) isNode(a netip.Addr) bool {
-	return v.Node && slices.ContainsFunc(v.Own, func(own netip.Prefix) bool { return own.Addr() == a })
+func (a assessment) isNode(addr netip.Addr) bool {
+	return a.Node && slices.ContainsFunc(a.Own, func(own netip.Prefix) bool { return own.Addr() == addr })
 }
 
 // shorten limits a text to maxText bytes. Texts from other hosts pass through it before they are shown.

@@ -39,57 +39,57 @@ var ownNode = allowed("is allowed: weft does not filter traffic between a worklo
 
 // results returns doctor's results for the connections to one target, with one result for the sources that share an
 // outcome. It first completes x with what the sources' hosts know about their subnets.
-func (x *explanation) results() (out []doctor.Result) {
-	x.sources = slices.Clone(x.sources)
+func (ex *explanation) results() (out []doctor.Result) {
+	ex.sources = slices.Clone(ex.sources)
 	// x.origins has the host of each source, with that host's assessment: its account of how it treats the connection.
-	for i, o := range x.origins {
+	for i, o := range ex.origins {
 		// queryOrigins skips the target's host, whose assessment also covers its own sources.
-		if o.host.ID == x.targetHost.ID {
-			x.origins[i].assessment = x.targetAssessment
+		if o.host.ID == ex.targetHost.ID {
+			ex.origins[i].assessment = ex.targetAssessment
 		}
-		x.sources[i].subnet = cmp.Or(x.origins[i].assessment.sourceAt(i).Subnet, x.sources[i].subnet)
+		ex.sources[i].subnet = cmp.Or(ex.origins[i].assessment.sourceAt(i).Subnet, ex.sources[i].subnet)
 	}
 
 	// x.families has one address family, or IPv4 and then IPv6. The first is reported in full. The second is reported
 	// only where both ends are dual-stack and its outcome differs, and describeOutcomes omits the results that stay
 	// zero.
 	var firstFamily []doctor.Result
-	for _, family := range x.families {
-		results := make([]doctor.Result, len(x.sources))
-		for i, o := range x.origins {
-			outcome := x.outcomeOf(i, family)
-			dualStack := x.targetAssessment.IPv6 && o.assessment.sourceAt(i).IPv6
+	for _, family := range ex.families {
+		results := make([]doctor.Result, len(ex.sources))
+		for i, o := range ex.origins {
+			outcome := ex.outcomeOf(i, family)
+			dualStack := ex.targetAssessment.IPv6 && o.assessment.sourceAt(i).IPv6
 			if firstFamily == nil || (dualStack && outcome.OK != firstFamily[i].OK) {
 				results[i] = outcome
 			}
 		}
-		firstFamily, out = results, append(out, x.describeOutcomes(results, family)...)
+		firstFamily, out = results, append(out, ex.describeOutcomes(results, family)...)
 	}
 	return out
 }
 
 // outcomeOf answers `weft doctor SOURCE TARGET:PORT` for the source with index i, in one address family. The result is
 // zero for an address that the source does not use for this target.
-func (x explanation) outcomeOf(i, family int) doctor.Result {
-	if failure, found := x.checkEnds(i, family); found {
+func (ex explanation) outcomeOf(i, family int) doctor.Result {
+	if failure, found := ex.checkEnds(i, family); found {
 		return failure
 	}
 
 	// Each end's host has reported how it treats the connection.
-	atTarget := x.targetAssessment
-	sourceHost := x.origins[i].host
-	atSource := x.origins[i].assessment.sourceAt(i)
-	source := x.sources[i]
-	target := end{addr: x.Target, subnet: atTarget.Subnet}
+	atTarget := ex.targetAssessment
+	sourceHost := ex.origins[i].host
+	atSource := ex.origins[i].assessment.sourceAt(i)
+	source := ex.sources[i]
+	target := end{addr: ex.Target, subnet: atTarget.Subnet}
 
 	// Only a Kubernetes node forwards connections from outside the mesh to its pods.
 	if source.outsideMesh {
-		if !atTarget.Node || atTarget.isNode(x.Target) {
+		if !atTarget.Node || atTarget.isNode(ex.Target) {
 			return fails(
 				"is denied: the source is not on the mesh, so it needs a published port or a masquerading host",
 				"see docs/expose.md")
 		}
-		r := x.byRules(i, family)
+		r := ex.byRules(i, family)
 		r.Text += " (through a NodePort, load balancer or hostPort of this node; through another node, " +
 			"the source is that node)"
 		return r
@@ -97,37 +97,37 @@ func (x explanation) outcomeOf(i, family int) doctor.Result {
 
 	// A node and its workloads reach each other in any subnet. A WireGuard client of the node is no such workload.
 	fromOwnNode := atTarget.isNode(source.addr)
-	toOwnNode := atTarget.isNode(x.Target) && sourceHost.ID == x.targetHost.ID && !atSource.Client
+	toOwnNode := atTarget.isNode(ex.Target) && sourceHost.ID == ex.targetHost.ID && !atSource.Client
 	if fromOwnNode || toOwnNode {
 		return ownNode
 	}
 
 	switch {
 	case !target.sharesSubnetWith(source):
-		return x.acrossSubnets(i, target)
+		return ex.acrossSubnets(i, target)
 	case atTarget.sourceAt(i).Refused:
-		return x.refusedBy(x.targetHost)
+		return ex.refusedBy(ex.targetHost)
 	case atSource.Refused:
-		return x.refusedBy(sourceHost)
+		return ex.refusedBy(sourceHost)
 	}
-	return x.byRules(i, family)
+	return ex.byRules(i, family)
 }
 
 // checkEnds returns the outcome if one end has no address in the family, or too little is known about the source.
-func (x explanation) checkEnds(i, family int) (failure doctor.Result, found bool) {
-	origin := x.origins[i]
-	isOnMesh := !x.sources[i].outsideMesh
+func (ex explanation) checkEnds(i, family int) (failure doctor.Result, found bool) {
+	origin := ex.origins[i]
+	isOnMesh := !ex.sources[i].outsideMesh
 	needsSourceHost := family == ipv6 || origin.host.Record.Has(mesh.FeaturePolicy) // for its network policies
 
 	switch {
-	case !x.targetAssessment.Subnet.IsValid():
+	case !ex.targetAssessment.Subnet.IsValid():
 		return fails("fails: no running container has that address", "weft containers"), true
 	case origin.err != nil && needsSourceHost:
-		return origin.noAnswerResult(x.state), true
+		return origin.noAnswerResult(ex.state), true
 	case family != ipv6:
 	case isOnMesh && origin.assessment.lacksDetails:
 		return uncheckable("the source's host is down"), true
-	case !x.targetAssessment.IPv6:
+	case !ex.targetAssessment.IPv6:
 		return fails("fails: the target has no IPv6 address", "see docs/ipv6.md"), true
 	case isOnMesh && !origin.assessment.sourceAt(i).IPv6:
 		return fails("fails: the source has no IPv6 address", "see docs/ipv6.md"), true
@@ -136,28 +136,28 @@ func (x explanation) checkEnds(i, family int) (failure doctor.Result, found bool
 }
 
 // acrossSubnets returns the outcome for a source address that shares no subnet with the target.
-func (x explanation) acrossSubnets(i int, target end) doctor.Result {
+func (ex explanation) acrossSubnets(i int, target end) doctor.Result {
 	// The source uses its address on the target's network instead, if it has one.
-	if slices.ContainsFunc(x.sources, target.sharesSubnetWith) {
+	if slices.ContainsFunc(ex.sources, target.sharesSubnetWith) {
 		return doctor.Result{}
 	}
 
 	// List the networks of both ends. The target's name may also mean containers of other projects, which get their own
 	// results.
-	isOtherWorkload := func(t end) bool { return t.workloadID != x.targetID }
-	targets := append(slices.DeleteFunc(slices.Clone(x.targets), isOtherWorkload), target)
+	isOtherWorkload := func(t end) bool { return t.workloadID != ex.targetID }
+	targets := append(slices.DeleteFunc(slices.Clone(ex.targets), isOtherWorkload), target)
 	text := fmt.Sprintf("is denied: they are in different subnets: %s is on %s, and %s is on %s",
-		x.sourceArg, x.networksOf(x.sources), x.targetArg, x.networksOf(targets))
-	return fails(text, appendBridgeHint(x.joinHint(i), x.origins[i].assessment.sourceAt(i).BridgeHint))
+		ex.sourceArg, ex.networksOf(ex.sources), ex.targetArg, ex.networksOf(targets))
+	return fails(text, appendBridgeHint(ex.joinHint(i), ex.origins[i].assessment.sourceAt(i).BridgeHint))
 }
 
 // networksOf lists the networks of some ends.
-func (x explanation) networksOf(ends []end) string {
+func (ex explanation) networksOf(ends []end) string {
 	var names []string
 	for _, e := range ends {
 		// The subnet of a source may be unknown if its host has not answered.
 		if e.subnet.IsValid() {
-			names = append(names, cmp.Or(x.networks.Name(e.subnet), e.subnet.String()))
+			names = append(names, cmp.Or(ex.networks.Name(e.subnet), e.subnet.String()))
 		}
 	}
 	slices.Sort(names)
@@ -165,18 +165,18 @@ func (x explanation) networksOf(ends []end) string {
 }
 
 // refusedBy is the outcome for ends whose hosts do not agree on a network.
-func (x explanation) refusedBy(h mesh.Host) doctor.Result {
-	name := hostName(x.state, h.ID)
+func (ex explanation) refusedBy(h mesh.Host) doctor.Result {
+	name := hostName(ex.state, h.ID)
 	return fails("is denied: "+name+" exchanges no packets with the other host in that subnet, "+
 		"because another network may have addresses there", "run `weft status` on "+name)
 }
 
 // byRules returns the outcome for ends that share a subnet. It applies the target's access rules, and then the network
 // policies of both ends.
-func (x explanation) byRules(i, family int) doctor.Result {
-	assessment := x.targetAssessment
+func (ex explanation) byRules(i, family int) doctor.Result {
+	assessment := ex.targetAssessment
 	rule := ""
-	result := allowed("is allowed: " + x.targetArg + " has no access rules")
+	result := allowed("is allowed: " + ex.targetArg + " has no access rules")
 	switch {
 	case !assessment.Guarded && assessment.Node:
 		result.Text += ", and no NetworkPolicy restricts the connection"
@@ -185,18 +185,18 @@ func (x explanation) byRules(i, family int) doctor.Result {
 		return fails("is denied: "+shorten(assessment.Closed), "run `weft status` on this host")
 	case assessment.Allowed[i] == "":
 		text := fmt.Sprintf("is denied: no rule matches in %q", shorten(assessment.Rules))
-		return x.withMissingListener(fails(text, x.ruleHint(x.sources[i])))
+		return ex.withMissingListener(fails(text, ex.ruleHint(ex.sources[i])))
 	default:
 		rule = "the rule " + shorten(assessment.Allowed[i])
 	}
 
-	egress := x.origins[i].assessment.sourceAt(i).Egress[family]
+	egress := ex.origins[i].assessment.sourceAt(i).Egress[family]
 	ingress := assessment.sourceAt(i).Ingress[family]
 	result = byPolicies(result, rule, egress, ingress)
 	if result.OK {
 		return result
 	}
-	return x.withMissingListener(result)
+	return ex.withMissingListener(result)
 }
 
 // byPolicies applies the network policies to a connection that the access rules allow. rule describes the access rule

@@ -24,21 +24,21 @@ func (ex *Explainer) dockerName(p access.Plan, a netip.Addr) string {
 
 // joinHint names the target's network, and says how the source with index i can join it. The hint has a command only if
 // the source is known to be a host, a WireGuard client or a Docker container.
-func (x explanation) joinHint(i int) string {
+func (ex explanation) joinHint(i int) string {
 	const general = "connect both to the same network"
-	from := x.origins[i]
+	from := ex.origins[i]
 	details := from.assessment.sourceAt(i)
 	container := shell.Quote(shorten(details.Docker))
-	network := shell.Quote(cmp.Or(x.targetNetwork, x.targetAssessment.Subnet.String()))
+	network := shell.Quote(cmp.Or(ex.targetNetwork, ex.targetAssessment.Subnet.String()))
 	where := "the target is on the network " + network
-	isSource := func(own netip.Prefix) bool { return own.Addr() == x.sources[i].addr }
+	isSource := func(own netip.Prefix) bool { return own.Addr() == ex.sources[i].addr }
 
 	var steps string
 	switch {
 	case details.Client:
 		// The value of --network is a list in CSV syntax.
-		if strings.ContainsAny(x.targetNetwork, `,"`) {
-			network = x.targetAssessment.Subnet.String()
+		if strings.ContainsAny(ex.targetNetwork, `,"`) {
+			network = ex.targetAssessment.Subnet.String()
 		}
 		steps = "`weft client rm NAME && weft client add NAME --network " + network + "`, " +
 			"adding the client's present networks and other flags, and install the new configuration"
@@ -48,17 +48,17 @@ func (x explanation) joinHint(i int) string {
 			"and opens the host to it"
 	case details.Docker == "":
 		return where + "; " + general
-	case x.targetNetwork == "":
+	case ex.targetNetwork == "":
 		// A subnet without a name is not a Docker network.
 		steps = "`weft attach net:" + network + " " + container + "`, which opens it to that network"
 	default:
 		steps = "`docker network connect " + network + " " + container + "`, which opens it to that network"
 		// Docker networks exist per host, and the router creates only the default one everywhere.
-		if from.host.ID != x.targetHost.ID && x.targetNetwork != attach.Driver {
+		if from.host.ID != ex.targetHost.ID && ex.targetNetwork != attach.Driver {
 			steps += " (if that host lacks this weft network, create it first with the same options, such as " +
 				"--internal, and give a Compose network PROJECT_KEY the label com.docker.compose.network=KEY: " +
 				"see docs/containers.md#docker-networks)"
 		}
 	}
-	return fmt.Sprintf("%s; on %s, run %s", where, hostName(x.state, from.host.ID), steps)
+	return fmt.Sprintf("%s; on %s, run %s", where, hostName(ex.state, from.host.ID), steps)
 }

@@ -56,9 +56,9 @@ func (ex *Explainer) missingListener(p access.Plan, q query) doctor.Result {
 
 // withMissingListener adds to an outcome that the target does not listen on the port, if that is so. The hint is then
 // replaced, because no change to the rules or the firewalls would help.
-func (x explanation) withMissingListener(r doctor.Result) doctor.Result {
-	if missing := x.targetAssessment.NoListener; missing.Text != "" {
-		r.Text += fmt.Sprintf("; %s %s", x.targetArg, shorten(missing.Text))
+func (ex explanation) withMissingListener(r doctor.Result) doctor.Result {
+	if missing := ex.targetAssessment.NoListener; missing.Text != "" {
+		r.Text += fmt.Sprintf("; %s %s", ex.targetArg, shorten(missing.Text))
 		r.Note, r.Try = r.OK, shorten(missing.Try)
 	}
 	return r

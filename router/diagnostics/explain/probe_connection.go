@@ -60,9 +60,9 @@ func (ex *Explainer) addProbe(
 
 // resultToProbe returns the result that describes a source, or nil unless the source's host would probe from it. A
 // probe of a denied connection would appear in `weft denied`.
-func (x explanation) resultToProbe(i int, results []doctor.Result) *doctor.Result {
-	outcome := x.outcomeOf(i, ipv4)
-	if !outcome.OK || !x.origins[i].assessment.sourceAt(i).CanProbe || x.sources[i].addr == x.Target {
+func (ex explanation) resultToProbe(i int, results []doctor.Result) *doctor.Result {
+	outcome := ex.outcomeOf(i, ipv4)
+	if !outcome.OK || !ex.origins[i].assessment.sourceAt(i).CanProbe || ex.sources[i].addr == ex.Target {
 		return nil
 	}
 

@@ -126,12 +126,12 @@ const firstBlock = 256
 // allocate returns a virtual IP for a service, from the mirror of its subnet, which is the same prefix within
 // host.VirtualRange. If there is no room, or too many leases have no replicas, it evicts the lease that has been idle
 // the longest. The caller records the new lease.
-func (s *allocator) allocate(k key) (netip.Addr, error) {
+func (al *allocator) allocate(k key) (netip.Addr, error) {
 	mirror := host.VirtualSubnet(k.Subnet)
 	// A container that is also in a more specific subnet routes that subnet's mirror from its other address, which the
 	// replicas would not accept. So such nested mirrors are avoided.
 	var nestedMirrors []netip.Prefix
-	for _, p := range s.inUse {
+	for _, p := range al.inUse {
 		if m := host.VirtualSubnet(p); m.Bits() > mirror.Bits() && m.Overlaps(mirror) {
 			nestedMirrors = append(nestedMirrors, m)
 		}
@@ -140,16 +140,16 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 		return !prefixes.AnyContains(nestedMirrors, a)
 	}
 
-	addr, ok := s.findFree(k, mirror, usable)
+	addr, ok := al.findFree(k, mirror, usable)
 	switch {
-	case ok && len(s.leaseAt) < s.leaseLimit && len(s.idleLeases) < maxIdle:
+	case ok && len(al.leaseAt) < al.leaseLimit && len(al.idleLeases) < maxIdle:
 		return addr, nil
 	case ok:
 		// The address is free, but the host has too many leases, or too many idle ones, so the oldest idle lease of any
 		// subnet must make room.
-		if !s.evictIdle(func(netip.Addr) bool { return true }).IsValid() {
+		if !al.evictIdle(func(netip.Addr) bool { return true }).IsValid() {
 			return netip.Addr{}, &api.Error{
-				Msg:      fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.leaseLimit),
+				Msg:      fmt.Sprintf("this host has reached its limit of %d virtual IPs", al.leaseLimit),
 				HintText: "remove the label weft.balance from services that do not need it",
 			}
 		}
@@ -157,7 +157,7 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 	}
 
 	// The mirror is full, so take over the address of an idle lease in it.
-	if addr := s.evictIdle(func(a netip.Addr) bool { return mirror.Contains(a) && usable(a) }); addr.IsValid() {
+	if addr := al.evictIdle(func(a netip.Addr) bool { return mirror.Contains(a) && usable(a) }); addr.IsValid() {
 		return addr, nil
 	}
 	return netip.Addr{}, &api.Error{
@@ -168,7 +168,7 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 
 // findFree returns an unused address of a subnet's mirror for which usable holds: the one that the name's hash selects,
 // or else the next in an ascending scan.
-func (s *allocator) findFree(k key, mirror netip.Prefix, usable func(netip.Addr) bool) (netip.Addr, bool) {
+func (al *allocator) findFree(k key, mirror netip.Prefix, usable func(netip.Addr) bool) (netip.Addr, bool) {
 	first := binary.BigEndian.Uint32(mirror.Addr().AsSlice())
 	size := uint32(1) << (32 - mirror.Bits())
 	candidate := func(i uint32) (netip.Addr, bool) {
@@ -176,7 +176,7 @@ func (s *allocator) findFree(k key, mirror netip.Prefix, usable func(netip.Addr)
 		binary.BigEndian.PutUint32(b[:], first+i)
 		a := netip.AddrFrom4(b)
 		// Some programs reject addresses that look like those of a network or its broadcast.
-		return a, b[3] != 0 && b[3] != 255 && !s.leaseAt[a].Addr.IsValid() && usable(a)
+		return a, b[3] != 0 && b[3] != 255 && !al.leaseAt[a].Addr.IsValid() && usable(a)
 	}
 
 	// With the hash, a service tends to get the same address on every host.
@@ -185,8 +185,8 @@ func (s *allocator) findFree(k key, mirror netip.Prefix, usable func(netip.Addr)
 	}
 
 	// Continue where the last scan of this subnet has stopped, so that many new services do not take quadratic time.
-	i := s.firstUntried[k.Subnet]
-	defer func() { s.firstUntried[k.Subnet] = i }()
+	i := al.firstUntried[k.Subnet]
+	defer func() { al.firstUntried[k.Subnet] = i }()
 	for ; i < size; i++ {
 		if a, ok := candidate(i); ok {
 			return a, true
@@ -196,14 +196,14 @@ func (s *allocator) findFree(k key, mirror netip.Prefix, usable func(netip.Addr)
 }
 
 // evictIdle removes the lease with a suitable address that has been idle the longest. It returns that address, if any.
-func (s *allocator) evictIdle(suitable func(netip.Addr) bool) netip.Addr {
-	i := slices.IndexFunc(s.idleLeases, func(l lease) bool { return suitable(l.Addr) })
+func (al *allocator) evictIdle(suitable func(netip.Addr) bool) netip.Addr {
+	i := slices.IndexFunc(al.idleLeases, func(l lease) bool { return suitable(l.Addr) })
 	if i < 0 {
 		return netip.Addr{}
 	}
 
-	addr := s.idleLeases[i].Addr
-	s.idleLeases = slices.Delete(s.idleLeases, i, i+1)
-	delete(s.leaseAt, addr)
+	addr := al.idleLeases[i].Addr
+	al.idleLeases = slices.Delete(al.idleLeases, i, i+1)
+	delete(al.leaseAt, addr)
 	return addr
 }

@@ -18,14 +18,14 @@ import (
 
 // Faults returns the errors that a resumed launch would find in its settings, each with the lines that it concerns.
 // fixed holds the valid settings of that launch's command line and environment.
-func (s File) Faults(fixed Values, stateDir string) []error {
+func (f File) Faults(fixed Values, stateDir string) []error {
 	flags, launch, err := fixed.parseAsFlags()
 	if err != nil {
 		return []error{err}
 	}
 
-	boot := Layers{File: s}
-	faults := multierr.Split(errors.Join(s.readErr, boot.ApplyFile(flags, true)))
+	boot := Layers{File: f}
+	faults := multierr.Split(errors.Join(f.readErr, boot.ApplyFile(flags, true)))
 	// Corrupt saved flags are no fault of the file, and the launch reports them itself.
 	_ = boot.ApplySaved(flags, stateDir)
 
@@ -34,7 +34,7 @@ func (s File) Faults(fixed Values, stateDir string) []error {
 		place := FilePath
 		for _, name := range flagsNamedIn(e.Error()) {
 			if boot.FromFile[name] {
-				place += fmt.Sprint(": line ", s.Vars[EnvName(name)].Line)
+				place += fmt.Sprint(": line ", f.Vars[EnvName(name)].Line)
 			}
 		}
 		faults = append(faults, fmt.Errorf("%s: %w", place, e))
@@ -85,8 +85,8 @@ func offValuesFor(name string) map[string]string {
 // FallBack reports false if a fault has no fallback: it concerns a secret, a directory or another program's variable,
 // or the last good values are unknown. A default is no fallback, because it may expose more than either value. s
 // may then be partly repaired, and must not be applied.
-func (s File) FallBack(faults []error, warnings []string, stateDir string) bool {
-	faulty, isUnreadable, ok := s.faultyFlags(faults)
+func (f File) FallBack(faults []error, warnings []string, stateDir string) bool {
+	faulty, isUnreadable, ok := f.faultyFlags(faults)
 	if !ok {
 		return false
 	}
@@ -99,18 +99,18 @@ func (s File) FallBack(faults []error, warnings []string, stateDir string) bool 
 	// Repair each flag that a fault or a warning names. The first case that fits applies.
 	for _, name := range slices.Concat(faulty, flagsNamedIn(strings.Join(warnings, "\n"))) {
 		variable := EnvName(name)
-		_, hasEntry := s.Vars[variable]
+		_, hasEntry := f.Vars[variable]
 		isFaulty := slices.Contains(faulty, name)
 		featureOff := offValuesFor(name)
 
 		switch {
 		// The setting belongs to a feature in offValues. All settings of that feature are turned off, after this loop.
 		case featureOff != nil && !isUnreadable:
-			maps.Copy(s.turnedOff, featureOff)
+			maps.Copy(f.turnedOff, featureOff)
 		case name == "peers":
 			// The peers need no replacement, because the state has those of the last launch.
 			if isFaulty {
-				delete(s.Vars, variable)
+				delete(f.Vars, variable)
 			}
 		// There is no last good value to return to.
 		case isFaulty && (!IsSetting(name) || lastGood == nil):
@@ -118,30 +118,30 @@ func (s File) FallBack(faults []error, warnings []string, stateDir string) bool 
 		// Return to the last good value. After a mere warning, that is needed only if the file has lost its entry for
 		// the setting, as when the line is misspelled.
 		case isFaulty || !hasEntry:
-			s.replaced[name] = true
-			delete(s.Vars, variable)
+			f.replaced[name] = true
+			delete(f.Vars, variable)
 			// A saved flag applies anyway, and is the newer value if `weft set` has changed it without a router.
 			if last, ok := lastGood[name]; ok && saved[name] == nil {
-				s.Vars[variable] = textinput.Assignment{Value: last.Value}
+				f.Vars[variable] = textinput.Assignment{Value: last.Value}
 			}
 		}
 	}
 
-	for name, value := range s.turnedOff {
-		s.replaced[name] = true
-		s.Vars[EnvName(name)] = textinput.Assignment{Value: value}
+	for name, value := range f.turnedOff {
+		f.replaced[name] = true
+		f.Vars[EnvName(name)] = textinput.Assignment{Value: value}
 	}
 	return true
 }
 
 // faultyFlags returns the flags that the faults concern, which their messages name. If the whole file is unreadable,
 // those are all settings. ok is false if any other fault names no flag.
-func (s File) faultyFlags(faults []error) (faulty []string, isUnreadable, ok bool) {
+func (f File) faultyFlags(faults []error) (faulty []string, isUnreadable, ok bool) {
 	for _, fault := range faults {
 		names := flagsNamedIn(fault.Error())
 		switch {
 		case len(names) > 0: // the usual case
-		case len(s.Vars) == 0 && !strings.Contains(fault.Error(), ": line "):
+		case len(f.Vars) == 0 && !strings.Contains(fault.Error(), ": line "):
 			// Nothing was read, and the error lacks the form "FILE: line 3: …", so it concerns the whole file.
 			names, isUnreadable = Names(), true
 		default:

@@ -42,27 +42,27 @@ func ReadFile() (File, error) {
 	return file, file.readErr
 }
 
-func (s *File) read() error {
-	f, err := os.Open(FilePath)
+func (f *File) read() error {
+	file, err := os.Open(FilePath)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer file.Close()
 
 	// Read one byte more than the limit, so that EnvFile can reject a file that is too large.
-	b, err := io.ReadAll(io.LimitReader(f, textinput.MaxEnvFile+1))
+	b, err := io.ReadAll(io.LimitReader(file, textinput.MaxEnvFile+1))
 	if err != nil {
 		return err
 	}
 
 	assignments, ignored, err := textinput.EnvFile(b)
-	s.ignoredLines = ignored
+	f.ignoredLines = ignored
 	// As in a shell, the last assignment of a name wins.
 	for _, a := range assignments {
-		s.Vars[a.Name] = a
+		f.Vars[a.Name] = a
 	}
 
 	errs := multierr.Split(err)
@@ -73,8 +73,8 @@ func (s *File) read() error {
 }
 
 // Value returns the file's value for a flag.
-func (s File) Value(flag string) (string, bool) {
-	a, set := s.Vars[EnvName(flag)]
+func (f File) Value(flag string) (string, bool) {
+	a, set := f.Vars[EnvName(flag)]
 	value, set := normalizeVariable(flag, a.Value, set)
 	if set && slices.Contains(PathFlags, flag) && value != "-" {
 		value = filepath.Join("/", value)
@@ -83,8 +83,8 @@ func (s File) Value(flag string) (string, bool) {
 }
 
 // Export adds the file's other variables, such as DOCKER_HOST, to the environment unless they are set.
-func (s File) Export() error {
-	for name, v := range s.Vars {
+func (f File) Export() error {
+	for name, v := range f.Vars {
 		if _, set := os.LookupEnv(name); !set && !strings.HasPrefix(name, "WEFT_") {
 			if err := os.Setenv(name, v.Value); err != nil {
 				return fmt.Errorf("%s: line %d: %w", FilePath, v.Line, err)
@@ -96,7 +96,7 @@ func (s File) Export() error {
 
 // Warnings lists the lines that have no effect, or probably not the intended one. It quotes no values, which may be
 // secrets. known lists the variables that some command reads.
-func (s File) Warnings(known []string) (warnings []string) {
+func (f File) Warnings(known []string) (warnings []string) {
 	warn := func(line int, reason, meant string) {
 		text := fmt.Sprintf("%s: line %d is ignored: %s", FilePath, line, reason)
 		if hint := typo.Hint(meant, known); hint != "" {
@@ -105,13 +105,13 @@ func (s File) Warnings(known []string) (warnings []string) {
 		warnings = append(warnings, text)
 	}
 
-	for _, a := range s.ignoredLines {
+	for _, a := range f.ignoredLines {
 		warn(a.Line, "it is not NAME=VALUE", strings.ToUpper(a.Name))
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(s.Vars)) {
+	for _, name := range slices.Sorted(maps.Keys(f.Vars)) {
 		// As in systemd's environment files, "#" after a value starts no comment.
-		if v := s.Vars[name]; v.LooksCommented {
+		if v := f.Vars[name]; v.LooksCommented {
 			warnings = append(warnings, fmt.Sprintf("%s: line %d: the # and the text after it are part of the value "+
 				"of %s: move a comment to a line of its own, or quote the value if the # belongs to it",
 				FilePath, v.Line, name))
@@ -127,7 +127,7 @@ func (s File) Warnings(known []string) (warnings []string) {
 		// Other variables, such as DOCKER_HOST, are exported to the router, so they do have an effect.
 		isMeantForWeft := strings.HasPrefix(meant, "WEFT_") || typo.Hint(meant, known) != ""
 		if isMeantForWeft && !slices.Contains(known, name) {
-			warn(s.Vars[name].Line, name+" is not a setting", meant)
+			warn(f.Vars[name].Line, name+" is not a setting", meant)
 		}
 	}
 	return warnings
