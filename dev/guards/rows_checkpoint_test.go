@@ -14,10 +14,10 @@ var checkpointGroups = []group{
 		{"new-host-has-not-lapsed", "ShowsOldRemoval", "l.isDispensable(f)", "true", "TestGrantBeforeHorizonIsVoid"},
 	}},
 	{"rollback", "router/addrspace", []row{
-		{"only-lasting", "mesh.AllowsCheckpoints", "f.Nonce>>32 == lastingMark", "true", "TestOnlyLastingMeshFollowsCheckpoint"},
+		{"only-lasting", "mesh.AllowsCheckpoints", "g.Nonce>>32 == lastingMark", "true", "TestOnlyLastingMeshFollowsCheckpoint"},
 		{"before-vote", "prepareVotes", "slices.ContainsFunc(…", "false", "TestFormatPrecedesCheckpoint"},
-		{"before-forgetting", "AppendPendingFacts", "sp.adoptCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},
-		{"before-compaction", "Obsolete", "sp.checkpointInstance.Load() == 0", "false", "TestFormatPrecedesCheckpoint"},
+		{"before-forgetting", "AppendPendingFacts", "m.adoptCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},
+		{"before-compaction", "Obsolete", "m.checkpointInstance.Load() == 0", "false", "TestFormatPrecedesCheckpoint"},
 	}},
 	{"outdated", "mesh", []row{
 		{"refused", "isMemberLocked", "m.isOutdatedLocked(rec)", "false", "TestOutdatedHostStaysOut"},

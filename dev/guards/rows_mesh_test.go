@@ -48,7 +48,7 @@ var meshGroups = []group{
 		{"record-of-node", "NotifyAlive", "addr != d.controlAddr(id)", "false", "TestGossipAdmitsOnlyMembers"},
 		{"calls-only-in-tunnel", "admit", "!l.viaTunnel", "false", "TestRogueCannotBypassRateLimitOnUnderlay"},
 		{"replayed-call", "admit", "h.quickCalls.accept(…", "true", "TestQuickCallIsServedOnce"},
-		{"other-mesh", "Equal", "f == o", "true", "TestSeparateMeshesDoNotMerge"},
+		{"other-mesh", "Equal", "g == o", "true", "TestSeparateMeshesDoNotMerge"},
 		{"gossip-source", "readPackets", "t.controlPrefix.Contains(…", "true", "TestGossipComesOnlyFromControlAddresses"},
 		{"gossip-from-here", "dispatchDatagram", "idOfControlAddr(from) == g.id", "false", "TestLocalDatagramsAreDropped"},
 		{"join-rate", "acquireSlot", "sv.joinRate.allow(…", "true", "TestUnauthenticatedConnectionsAreLimited"},
@@ -58,9 +58,9 @@ var meshGroups = []group{
 
 		{"invitation-expiry", "isExpiredOrRevoked", "now.After(i.Expires)", "false", "TestInvitationUsageLimitAndExpiry"},
 		{"invitation-uses", "isUsedUp", "len(i.Guests) >= i.Uses", "false", "TestInvitationUsageLimitAndExpiry"},
-		{"invitation-rotation", "recordUse", "v.members.currentKeyring()", "secret.Keyring{}", "TestInvitationsAndKeyring"},
+		{"invitation-rotation", "recordUse", "invs.members.currentKeyring()", "secret.Keyring{}", "TestInvitationsAndKeyring"},
 		{"invitation-mesh", "ClearMembership", "strings.HasPrefix(key, keyInvitation)", "false", "TestInvitationEndsWithItsMesh"},
-		{"invitation-evicted", "membershipStatus", "v.members.keyring.HasEvicted(id)", "false", "TestInvitationsAndKeyring"},
+		{"invitation-evicted", "membershipStatus", "invs.members.keyring.HasEvicted(id)", "false", "TestInvitationsAndKeyring"},
 
 		{"evicted-session", "checkMembership", "ss.members.isMemberLocked(l.rec)", "true", "TestEvictedHostStaysOut"},
 		{"evicted-gossip", "NotifyAlive", "d.members.isMemberLocked(rec)", "true", "TestGossipAdmitsOnlyMembers"},

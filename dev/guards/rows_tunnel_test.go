@@ -3,7 +3,7 @@ package guards
 // The encryption of traffic, who gets a tunnel, and relays.
 var tunnelGroups = []group{
 	{"wireguard", "peer/userspace", []row{
-		{"mac1", "handleMessage", "d.identity.hasMAC1(msg)", "true", "TestSilentWithoutMAC1"},
+		{"mac1", "handleMessage", "proto.identity.hasMAC1(msg)", "true", "TestSilentWithoutMAC1"},
 		{"replayed-initiation", "handleInitiation", "bytes.Compare(in.timestamp[:], p.lastTimestamp[:]) <= 0", "false",
 			"TestForgedMessages"},
 		{"initiation-gap", "handleInitiation", "now-p.lastInitiation < minInitiationGap", "false",
@@ -12,7 +12,7 @@ var tunnelGroups = []group{
 		{"confirmation", "sendingSession", "p.session.Load()", "append(p.allSessions(), nil)[0]", "TestResponderWaitsForConfirmation"},
 		{"authentication", "open", "err != nil", "false", "TestForgedMessages"},
 		{"replayed-message", "open", "s.replay.ValidateCounter(…", "true", "TestLossReorderingAndDuplication"},
-		{"inner-source", "openData", "d.routes.Load().findPeer(source) != p", "false", "TestSourceIsChecked"},
+		{"inner-source", "openData", "proto.routes.Load().findPeer(source) != p", "false", "TestSourceIsChecked"},
 		{"inner-length", "parsePacket", "size <= len(packet)", "true", "TestInnerLengthIsChecked"},
 		{"padding", "seal", "clear(padded[len(packet):])", skip, "TestPaddingIsZero"},
 
@@ -24,13 +24,13 @@ var tunnelGroups = []group{
 		{"receive-limit", "open", "counter >= rejectAfterMessages", "false", "TestMessageLimits"},
 		{"idle-sessions", "runPeerTimers", "now-p.sessionCreated >= eraseSessionsAfter", "false", "TestIdleSessionsAreDropped"},
 		{"silence", "runPeerTimers", "since(now, at) >= silenceTimeout", "false", "TestSilenceStartsHandshake"},
-		{"removed-peer", "removePeer", "d.resetPeer(p)", skip, "TestEndedSessionDeliversNothing"},
-		{"replaced-key", "setPrivateKey", "d.resetPeer(p)", skip, "TestEndedSessionDeliversNothing"},
+		{"removed-peer", "removePeer", "proto.resetPeer(p)", skip, "TestEndedSessionDeliversNothing"},
+		{"replaced-key", "setPrivateKey", "proto.resetPeer(p)", skip, "TestEndedSessionDeliversNothing"},
 
 		{"erase-initiator", "endInitiation", "eraseEphemeral(…", skip, "TestKeysAreOverwritten"},
 		{"erase-responder", "buildResponse", "eraseEphemeral(…", skip, "TestKeysAreOverwritten"},
 		{"erase-preshared", "removePeer", "clear(p.presharedKey[:])", skip, "TestKeysAreOverwritten"},
-		{"erase-private", "setPrivateKey", "clear(d.identity.staticKey.Private)", skip, "TestKeysAreOverwritten"},
+		{"erase-private", "setPrivateKey", "clear(proto.identity.staticKey.Private)", skip, "TestKeysAreOverwritten"},
 
 		{"message-size", "queueHandshake", "len(msg) != size", "false", "TestInvalidHandshakesAreNotQueued"},
 		{"load-threshold", "handleHandshake", "len(d.handshakeQueue) > maxHandshakeQueue/8", "false", "TestLongQueueRequiresCookies"},

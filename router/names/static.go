@@ -60,7 +60,7 @@ func (n *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool)
 // the health checks of the added records. remove selects the records to delete, and is nil if there are none. It is
 // called twice for each record: for the state file, and for the memory.
 //
-// The state file is written first, so an error changes nothing. nk.mu must be held.
+// The state file is written first, so an error changes nothing. n.mu must be held.
 func (n *Names) changeLocked(
 	add []payload.NameKey,
 	checks map[healthcheck.Target]healthcheck.Status,
