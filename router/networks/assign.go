@@ -26,8 +26,6 @@ type Space struct {
 	Occupied func(netip.Prefix) bool
 	// Reachable are the parts of Range whose owner is this host or a reachable one.
 	Reachable []netip.Prefix
-	// Legacy is set while a member runs a release that puts such networks into the default subnet.
-	Legacy bool
 	// Reserved are the subnets that were assigned to networks, which may have been removed since.
 	Reserved []payload.Network
 	// Arbitrated is set while all hosts that are alive ask the arbiter for the subnets of new networks.
@@ -56,8 +54,8 @@ func (t *Tracker) chooseSubnet(name string) (netip.Prefix, error) {
 	for ruledOut := 0; ; ruledOut++ {
 		registry := t.Registry()
 		subnet, err := registry.Assign(name, choice.space)
-		// There is nothing to probe if the subnet is the default one, or the one that the name already has in the mesh.
-		if err != nil || choice.space.Legacy || registry.subnetOf(name).IsValid() || ruledOut == maxProbes {
+		// There is nothing to probe if the subnet is the one that the name already has in the mesh.
+		if err != nil || registry.subnetOf(name).IsValid() || ruledOut == maxProbes {
 			return subnet, err
 		}
 
@@ -177,10 +175,6 @@ func (r Registry) Assign(name string, space Space) (netip.Prefix, error) {
 		return subnet, nil
 	}
 
-	// Older hosts would put the network into the default subnet, and all hosts must agree.
-	if space.Legacy {
-		return space.Default, nil
-	}
 	if subnet, ok := r.newSubnetSearch(name, space).bestSubnet(); ok {
 		return subnet, nil
 	}

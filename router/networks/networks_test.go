@@ -62,11 +62,6 @@ func TestAssign(t *testing.T) {
 		t.Errorf("with no owner reachable: %v", got)
 	}
 
-	space.Legacy = true
-	if got := assign(t, nil, "prod", space); got != whole {
-		t.Errorf("beside an older host: %v", got)
-	}
-
 	named := Registry{two: {{Name: "prod", Subnet: pfx("10.33.0.0/24")}}}
 	if got := assign(t, named, "prod", space); got != pfx("10.33.0.0/24") {
 		t.Errorf("a name in use gets %v", got)
