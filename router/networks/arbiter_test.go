@@ -106,7 +106,6 @@ func TestConcurrentChoices(t *testing.T) {
 
 func TestSpareSubnetIsNotReused(t *testing.T) {
 	for why, change := range map[string]func(caller *testHost, spare netip.Prefix){
-		"a host does not ask the arbiter": func(h *testHost, _ netip.Prefix) { h.m.join().old = true },
 		"an owner is unreachable": func(h *testHost, p netip.Prefix) {
 			h.m.owned[one] = blocksWithout(small, netip.PrefixFrom(p.Addr(), 30))
 		},

@@ -28,8 +28,6 @@ type Space struct {
 	Reachable []netip.Prefix
 	// Reserved are the subnets that were assigned to networks, which may have been removed since.
 	Reserved []payload.Network
-	// Arbitrated is set while all hosts that are alive ask the arbiter for the subnets of new networks.
-	Arbitrated bool
 	// Spare yields the subnets to reuse, best first. It is nil, except for the arbiter.
 	Spare iter.Seq[netip.Prefix]
 
@@ -92,7 +90,7 @@ type subnetChoice struct {
 // would cause false warnings in a mesh in which a host is off.
 func (c *subnetChoice) needsArbiter(ownChoice netip.Prefix) bool {
 	recreated := payload.Network{Name: c.name, Subnet: ownChoice, Assigned: true}
-	return c.space.Arbitrated && !slices.Contains(c.space.Reserved, recreated)
+	return !slices.Contains(c.space.Reserved, recreated)
 }
 
 // askArbiter returns the arbiter's choice, which is invalid if it is unusable. It rules out a silent arbiter.
