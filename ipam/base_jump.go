@@ -35,12 +35,10 @@ func findBaseJumps(votes map[uint32]map[HostID][]Vote) (all []baseJump) {
 				if jump == nil {
 					jump = &baseJump{
 						instance: instance,
-						instanceResult: instanceResult{
-							voters:  v.Value.Hosts,
-							value:   v.Value,
-							ballot:  v.Accepted,
-							viaJump: true,
-						},
+						voters:   v.Value.Hosts,
+						value:    v.Value,
+						ballot:   v.Accepted,
+						viaJump:  true,
 					}
 					jumps[key] = jump
 				}

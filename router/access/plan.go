@@ -365,7 +365,9 @@ func (p *plan) remoteRules(self string, permits []host.AllowRule) (rules accessr
 			rules = append(rules, accessrule.Rule{
 				Text:  ruleKept,
 				Net:   netip.PrefixFrom(g.FirstSource.Addr(), 32),
-				Ports: accessrule.Ports{Proto: g.Proto, First: g.FirstPort, Last: g.LastPort},
+				Proto: g.Proto,
+				First: g.FirstPort,
+				Last:  g.LastPort,
 			})
 		}
 	}

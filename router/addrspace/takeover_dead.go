@@ -85,10 +85,10 @@ func (m *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []Dea
 		}
 
 		dead := DeadHost{
-			DeadPeer: routerclient.DeadPeer{
-				Peer: h.ID.String(), Nickname: h.Record.Nickname, Seconds: int64(absence.Seconds()),
-			},
-			id: h.ID,
+			Peer:     h.ID.String(),
+			Nickname: h.Record.Nickname,
+			Seconds:  int64(absence.Seconds()),
+			id:       h.ID,
 		}
 		if slices.Contains(voterSet, o) {
 			voters = append(voters, dead)
