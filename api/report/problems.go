@@ -14,6 +14,7 @@ const (
 	NoticeBridgeDefaults     NoticeCode = "bridge-defaults"
 	NoticeClientSuspended    NoticeCode = "client-suspended"
 	NoticeContainerDown      NoticeCode = "container-down"
+	NoticeCopySuperseded     NoticeCode = "copy-superseded"
 	NoticeDeparted           NoticeCode = "departed"
 	NoticeDNSServerCutOff    NoticeCode = "dns-server-cut-off"
 	NoticeExitBypassed       NoticeCode = "exit-bypassed"
@@ -81,6 +82,7 @@ var (
 	NoticeDockerUnreachable = declare("docker-unreachable", Omitted)
 	NoticeReconcileFailed   = declare("reconcile-failed", Omitted)
 	NoticeRouteOverlap      = declare("route-overlap", Omitted)
+	NoticeSeveralCopies     = declare("several-copies", Omitted)
 	NoticeUDPBlocked        = declare("udp-blocked", Omitted, Refusal)
 	// The network works without the option.
 	NoticeBridgeOption = declare("bridge-option-ignored", Omitted)
