@@ -28,6 +28,17 @@ func (c *Client) inspectNetwork(ctx context.Context, nameOrID string) (network.I
 	return inspected.Network, err
 }
 
+// DataDirID identifies Docker's data directory, or is empty if that is not possible. It is the ID of the network
+// "none", which Docker creates in an empty directory and never removes. The engine's own ID would not do, because
+// before Docker 23 it is stored elsewhere. Errors: ErrUnavailable.
+func (c *Client) DataDirID(ctx context.Context) (string, error) {
+	n, err := c.inspectNetwork(ctx, "none")
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return "", fmt.Errorf("inspect network none: %w", err)
+	}
+	return n.ID, nil
+}
+
 // MakeNetwork creates a network with driver as its network and IPAM driver, unless any network has that name.
 // It reports whether it created one. Errors: ErrUnavailable.
 func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet netip.Prefix) (made bool, err error) {

@@ -2,6 +2,7 @@ package attach
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"slices"
 	"time"
@@ -9,8 +10,8 @@ import (
 	"weft/docker"
 )
 
-// watchLeftovers runs releaseLeftovers whenever Docker's networks have been listed, and retries at intervals, until ctx
-// is canceled.
+// watchLeftovers runs expireAbsent and releaseLeftovers whenever Docker's networks have been listed, and at intervals,
+// until ctx is canceled.
 func (d *DockerDriver) watchLeftovers(ctx context.Context) error {
 	for {
 		select {
@@ -20,7 +21,7 @@ func (d *DockerDriver) watchLeftovers(ctx context.Context) error {
 		case <-time.After(sweepInterval):
 		}
 
-		if err := d.releaseLeftovers(ctx); err != nil && ctx.Err() == nil {
+		if err := errors.Join(d.expireAbsent(ctx), d.releaseLeftovers(ctx)); err != nil && ctx.Err() == nil {
 			d.opts.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
 		}
 	}
@@ -57,7 +58,8 @@ func (d *DockerDriver) releaseLeftovers(ctx context.Context) error {
 	return nil
 }
 
-// leftover is a stopped container's endpoint on a network that this host does not know, or knows as removed.
+// leftover is a stopped container's endpoint on a network that this host does not know, or knows as removed or
+// replaced.
 type leftover struct{ containerID, networkID string }
 
 // findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
@@ -68,11 +70,20 @@ func (d *DockerDriver) findLeftovers() (found []leftover) {
 		return nil
 	}
 
-	networks := d.store.allNetworks()
+	// The containers of another data directory leave their addresses to those of a network that was created again,
+	// which may need them all.
+	networks, dir := d.store.allNetworks(), d.dataDir.Load()
+	present := map[string]bool{}
+	for id, record := range networks {
+		if !dir.lacks(id) {
+			present[record.Name] = true
+		}
+	}
+
 	for _, a := range d.store.all() {
 		for _, e := range a.Networks {
 			record, known := networks[e.Network]
-			removed := !known || !record.isLive()
+			removed := !known || !record.isLive() || (dir.lacks(e.Network) && present[record.Name])
 			// The prefix length tells an address of the default subnet from one of a narrower subnet inside it.
 			inDefault := defaultSubnet.Contains(e.Addr) &&
 				slices.Contains(a.Addrs, netip.PrefixFrom(e.Addr, defaultSubnet.Bits()))
