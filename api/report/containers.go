@@ -24,6 +24,7 @@ type Workload struct {
 	Names         []string     `json:"Names"`            // its DNS names, without the mesh domain
 	Health        string       `json:"Health"`           // one of the Replica constants, or WorkloadStopped
 	Access        *Access      `json:"Access,omitempty"` // known only for this host's running workloads
+	Copy          string       `json:"Copy,omitempty"`   // as in Copy.Role, if its Compose service has state
 }
 
 // WorkloadStopped is the Health of a workload on this host that keeps its addresses while it is not running.
@@ -79,6 +80,7 @@ func IsInfrastructure(key string) bool {
 func Workloads(r Report) []Workload {
 	members := membersByID(r)
 	networks := r.networkIndex()
+	copies := copiesByContainer(r.Copies)
 
 	// Index what Containers lacks: the attachments of this host, the subnet of each address, and the canonical name of
 	// each container, which is the main one among its DNS names.
@@ -118,6 +120,7 @@ func Workloads(r Report) []Workload {
 			IPv6Addresses: slices.SortedFunc(slices.Values(container.IPv6Addresses), netip.Addr.Compare),
 			Health:        healthOf(container, host),
 			Access:        attachments[key].Access,
+			Copy:          copies[key].Role,
 		}
 		for _, a := range workload.Addresses {
 			subnet := subnets[hostAddr{container.Host, a}]

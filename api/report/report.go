@@ -24,6 +24,7 @@ type Report struct {
 	VirtualIPs  []VirtualIP  `json:"VirtualIPs,omitempty"`
 	Multicast   []Group      `json:"Multicast,omitempty"`
 	Networks    []Network    `json:"Networks,omitempty"` // of all hosts
+	Copies      []Copy       `json:"Copies,omitempty"`   // of the Compose services with state on all hosts
 	// RetainedNetworks are the subnets that only removed hosts keep in use.
 	RetainedNetworks []RetainedNetwork `json:"RetainedNetworks,omitempty"`
 	// Misplaced are the addresses of Attachments that are disconnected, because they lie outside their network.

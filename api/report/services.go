@@ -21,6 +21,8 @@ type Service struct {
 	Subnet    netip.Prefix `json:"Subnet,omitzero"`    // invalid for static records, which belong to no network
 	VirtualIP netip.Addr   `json:"VirtualIP,omitzero"` // as this host's containers see it
 	Replicas  []Replica    `json:"Replicas"`
+	// Copies are those of its Compose service on all hosts, if that has state. A superseded one is no replica.
+	Copies []Copy `json:"Copies,omitempty"`
 }
 
 // Replica is a container or a static address behind a [Service].
@@ -32,6 +34,7 @@ type Replica struct {
 	Ports     []Port     `json:"Ports,omitempty"`
 	Text      []string   `json:"Text,omitempty"` // the container's TXT records
 	State     string     `json:"State"`          // one of the Replica constants
+	Copy      string     `json:"Copy,omitempty"` // as in Copy.Role, if its Compose service has state
 }
 
 // ID identifies the replica on its host: by its container, or else by its address.
@@ -102,6 +105,7 @@ func Services(r Report, filter ServiceFilter) []Service {
 		entries = addStoppedEntries(r, entries)
 	}
 	all := servicesOf(r, entries)
+	addCopies(all, r.Copies)
 
 	switch {
 	case !filter.MainOnly:

@@ -18,7 +18,7 @@ const (
 	// LabelAffinity, with the value "client", keeps each client of those names on one replica.
 	LabelAffinity = "weft.balance.affinity"
 
-	// LabelCopy allows a Compose service with state on several hosts. Package copies gives it its meaning.
+	// LabelCopy marks a Compose service as a replica, or as having state. Package copies gives it its meaning.
 	LabelCopy = "weft.copy"
 
 	// LabelService declares a container's services: SERVICE[/PROTO][=PORT],…, where SERVICE is an RFC 6335 name.

@@ -60,6 +60,8 @@ func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, forc
 		}
 	}
 
+	a.noteKeptHomes(ctx, result.Removed)
+
 	// The router may have removed only some of the hosts. The response then says why the others remain.
 	if result.Error != "" {
 		return fail(result.Hint, "%s", result.Error)

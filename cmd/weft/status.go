@@ -16,12 +16,12 @@ import (
 )
 
 // statusTables are the tables that `weft status` can show.
-var statusTables = []string{"targets", "connections", "peers", "dns", "ipam", "routes"}
+var statusTables = []string{"targets", "connections", "peers", "dns", "ipam", "routes", "homes"}
 
 func newStatusCmd(a *app) *cobra.Command {
 	var web bool
 	cmd := &cobra.Command{
-		Use:   "status [targets|connections|peers|dns|ipam|routes] [--web] [--json]",
+		Use:   "status [targets|connections|peers|dns|ipam|routes|homes] [--web] [--json]",
 		Short: "Show the status of the router and the mesh",
 		Long: `Shows an overview of this host's router, or one of these tables:
 
@@ -32,6 +32,8 @@ func newStatusCmd(a *app) *cobra.Command {
                weave:extern marks a record without a container, as in Weave Net
   ipam         each host's share of the address range
   routes       prefixes outside the mesh, their gateways, and why any is not in use
+  homes        each host's copy of a Compose service with state, and its role: home,
+               replica, superseded (it has no DNS name) or shared (several answer)
 
 --web prints the URL of the web UI, which shows the same information live and
 listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,

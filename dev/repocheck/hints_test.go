@@ -18,7 +18,7 @@ import (
 // remedy matches the commands that change something. Those that only display, such as `weft status`, fix no problem.
 var remedy = regexp.MustCompile(`\b(` +
 	`weft (attach|client (add|rm)|cni install|connect|detach|dns-add|dns-remove|evict|expose|forget|hide|launch|` +
-	`prime|reset|restore|rmpeer|set|start|stop|token --\w+)|` +
+	`prime|promote|reset|restore|rmpeer|set|start|stop|token --\w+)|` +
 	`(docker|podman) (network (connect|create|disconnect|rm)|compose (down|restart|stop|up)|\w+ prune|` +
 	`kill|restart|rm|run|start|stop)|` +
 	`systemctl (daemon-reload|disable|enable|mask|reload|restart|start|stop)|` +

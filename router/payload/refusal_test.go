@@ -58,6 +58,7 @@ func TestEveryKindRefusesDamagedPayloads(t *testing.T) {
 		"multicast":  nameCodec(Membership{someSubnet, EveryGroup}.Name()),
 		"broadcast":  nameCodec(Membership{someSubnet, Broadcast}.Name()),
 		"claim":      codecOf(someHost, encodeClaim, ParseClaim),
+		"home":       codecOf(Home{Service: "shop/db", Networks: "shop", Since: 5}, EncodeHome, ParseHome),
 		"copy":       codecOf(Copy{"shop/db", "c", "primary"}, EncodeCopy, ParseCopy),
 		"holder":     codecOf(Holder{someAddr, HolderID("c"), strings.Repeat("p", MaxPodUID)}, EncodeHolder, ParseHolder),
 		"dual stack": codecOf(DualStack{someSubnet, false}, EncodeDualStack, ParseDualStack),
@@ -125,6 +126,8 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 		"member of an IPv6 group":     member("10.0.0.0/8 ff02::1"),
 		"member with host bits":       member("10.0.0.1/8 224.0.0.1"),
 		"member in another spelling":  member("FD00::/64 224.0.0.1"),
+		"home without a service":      codecOf(Home{Rank: 1}, EncodeHome, ParseHome),
+		"home with a negative rank":   codecOf(Home{Service: "shop/db", Rank: -1}, EncodeHome, ParseHome),
 		"copy without a service":      codecOf(Copy{Container: "c"}, EncodeCopy, ParseCopy),
 		"copy without a container":    codecOf(Copy{Service: "shop/db"}, EncodeCopy, ParseCopy),
 	} {

@@ -28,6 +28,7 @@ type viewModel struct {
 	Targets    []report.Connection            // configured targets at which no member has been reached
 	Clients    map[string]report.Client       // this host's WireGuard clients, by name
 	Routes     map[string]report.Route        // by prefix
+	Copies     map[string]report.Copy         // by service and host
 	Hosts      map[string]host                // by peer ID
 	Containers map[string][]container         // by peer ID
 	Networks   map[string]report.NetworkUsage // by name and subnet
@@ -77,6 +78,7 @@ func viewModelOf(rep report.Report) viewModel {
 		Notices:    rep.Router.Notices,
 		Hosts:      map[string]host{},
 		Clients:    map[string]report.Client{},
+		Copies:     map[string]report.Copy{},
 		Routes:     map[string]report.Route{},
 		Containers: map[string][]container{},
 		Networks:   map[string]report.NetworkUsage{},
@@ -107,6 +109,9 @@ func viewModelOf(rep report.Report) viewModel {
 	}
 	for _, route := range rep.Routes {
 		model.Routes[route.Prefix.String()] = route
+	}
+	for _, c := range rep.Copies {
+		model.Copies[c.Service+" "+c.Host] = c
 	}
 
 	model.addHosts(rep)

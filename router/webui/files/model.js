@@ -1,4 +1,5 @@
-// Converts the router's snapshot into searchable lists of hosts, networks, containers, names, services, clients, routes and denials.
+// Converts the router's snapshot into searchable lists of hosts, networks, containers, names, services, homes,
+// clients, routes and denials.
 
 export const ways = {
   direct: "direct",
@@ -107,7 +108,8 @@ export function lists(picture, traffic, now) {
   const services = Object.values(picture.Services).flat().flatMap((s) => replicas(s, qualified, byKey));
   const routes = Object.values(picture.Routes).map((r) => route(r, picture.Self));
   const networks = Object.entries(picture.Networks).map(([key, n]) => network(key, n, picture.Self));
-  return { hosts, networks, containers, names, clients, routes, denied, services };
+  const homes = Object.entries(picture.Copies).map(([key, c]) => copy(key, c, picture.Hosts[c.Host] !== undefined));
+  return { hosts, networks, containers, names, clients, routes, denied, services, homes };
 }
 
 // contact returns when a host was last heard from, as text and for sorting.
@@ -131,6 +133,21 @@ function network(key, n, host) {
     hosts: [...n.Hosts, ...(n.RemovedHosts ?? []).map((name) => `${name} (removed)`)],
   };
   row.text = [row.name, row.subnet, row.ipv6, ...row.hosts].join(" ").toLowerCase();
+  return row;
+}
+
+// copy returns a row of `weft status homes`. A host that was removed keeps its homes, but is no member.
+function copy(key, c, isMember) {
+  const row = {
+    key,
+    host: c.Host,
+    hostName: isMember ? c.Nickname : `${c.Nickname} (removed)`,
+    name: c.Service,
+    state: c.Role === "superseded" ? "superseded, no DNS name" : c.Role,
+    networks: (c.Networks ?? []).join(", "),
+    containers: (c.Containers ?? []).join(", "),
+  };
+  row.text = [row.name, row.hostName, row.networks, row.containers].join(" ").toLowerCase();
   return row;
 }
 

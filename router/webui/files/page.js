@@ -40,6 +40,12 @@ const ofReplica = [
   { title: "Ports", text: (r) => r.ports },
   state,
 ];
+const ofCopy = [
+  { title: "Service", text: (c) => c.name },
+  { ...state, title: "Role" },
+  { title: "Networks", text: (c) => c.networks },
+  { title: "Containers", text: (c) => c.containers, class: "id" },
+];
 const ofClient = [
   { title: "Client", text: (c) => c.name },
   { title: "Addresses", text: (c) => c.addresses },
@@ -86,6 +92,7 @@ const tables = {
   containers: new Table(at("containers"), [...ofContainer, host], render),
   names: new Table(at("names"), [...ofName, host], render),
   services: new Table(at("services"), [...ofReplica, host], render),
+  homes: new Table(at("homes"), [...ofCopy, host], render),
   clients: new Table(at("clients"), ofClient, render),
   routes: new Table(at("routes"), ofRoute, render),
   denied: new Table(at("denied"), ofDenial, render),
@@ -162,7 +169,7 @@ function render() {
   if (!all) return;
   const words = at("find").value.toLowerCase().split(/\s+/).filter(Boolean);
   const hit = Object.fromEntries(Object.keys(tables).map((name) => [name, found(all[name], words)]));
-  for (const name of ["clients", "routes"]) { // most hosts have none
+  for (const name of ["homes", "clients", "routes"]) { // many hosts have none
     if (all[name].length > 0) continue;
     delete hit[name];
     if (list === name) list = "hosts";
