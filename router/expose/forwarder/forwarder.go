@@ -40,10 +40,17 @@ type forwarder struct {
 }
 
 type forwardedPort struct {
-	sent atomic.Pointer[BackendList]
-	tcp  *tcpForward
-	udp  *udpForward
-	held heldSocket // only an import has one: see retire
+	sent    atomic.Pointer[BackendList]
+	startup startupWindow
+	tcp     *tcpForward
+	udp     *udpForward
+	held    heldSocket // only an import has one: see retire
+}
+
+func (p *forwardedPort) setBackends(backends BackendList) {
+	// A client that finds a new replica must also find the window open.
+	p.startup.setReplicas(backends.Replicas)
+	p.sent.Store(&backends)
 }
 
 func newForwarder(log *slog.Logger, backends func(Spec, BackendList) BackendList) *forwarder {
@@ -83,7 +90,7 @@ func (f *forwarder) handle(request message, fds []int) error {
 // setPortLocked replaces a port's backends. For a new port, fds must have its namespace and its socket.
 func (f *forwarder) setPortLocked(id Spec, backends BackendList, fds []int) error {
 	if port := f.ports[id]; port != nil {
-		port.sent.Store(&backends)
+		port.setBackends(backends)
 		return nil
 	}
 
@@ -99,7 +106,8 @@ func (f *forwarder) setPortLocked(id Spec, backends BackendList, fds []int) erro
 	}
 
 	port := &forwardedPort{}
-	port.sent.Store(&backends)
+	port.startup.lastStart = map[string]time.Time{}
+	port.setBackends(backends)
 	f.ports[id] = port
 	err := f.startLocked(id, port, fds[1])
 	if err != nil {
@@ -150,7 +158,9 @@ func (f *forwarder) startTCPLocked(id Spec, port *forwardedPort, socket *os.File
 	if id.Namespace == PublishNamespace {
 		ns := f.namespaces[PublishNamespace]
 		port.tcp.dial = func(ctx context.Context, client netip.Addr) (net.Conn, error) {
-			return dialBackend(ctx, ns, port.needsPublicSource(client), f.awaitBackends(ctx, id, port))
+			return port.startup.dial(ctx, func() (net.Conn, error) {
+				return dialBackend(ctx, ns, port.needsPublicSource(client), f.awaitBackends(ctx, id, port))
+			})
 		}
 	} else {
 		port.tcp.dial = func(ctx context.Context, _ netip.Addr) (net.Conn, error) {

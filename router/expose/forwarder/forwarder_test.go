@@ -132,7 +132,7 @@ func (h *portHost) newRouter(command ...string) *Client {
 	opts := Options{Command: command, RunDir: h.runDir, Log: slog.New(slog.NewTextHandler(&h.log, nil))}
 	opts.Loops = new(fakecore.Loops)
 	router := NewClient(opts, func(Spec) BackendList {
-		return BackendList{ByRank: [][]netip.AddrPort{{*h.backend.Load()}}}
+		return BackendList{ByRank: [][]netip.AddrPort{{*h.backend.Load()}}, Replicas: []string{"web"}}
 	})
 	h.t.Cleanup(router.Stop)
 	return router

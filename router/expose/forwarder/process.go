@@ -130,7 +130,11 @@ func (p *forwarderProcess) serveRouter(ctx context.Context, conn *net.UnixConn) 
 		if err != nil {
 			return
 		}
-		p.lastRequest.Store(new(time.Now()))
+		// A later router sends no backends, so its requests must not keep the old ones valid for waiting clients. The
+		// field needs no lock here, because it is set between the first router's requests and those of the next.
+		if !p.retired {
+			p.lastRequest.Store(new(time.Now()))
+		}
 
 		reply := message{Op: opDone}
 		switch request.Op {

@@ -36,6 +36,8 @@ const (
 	maxDescriptors = 16 // in one message
 	// MaxBackends is how many of a port's nearest backends the forwarder learns. They must fit in a message.
 	MaxBackends = 2048
+	// MaxReplicas limits [BackendList.Replicas], which must fit beside them.
+	MaxReplicas = 512
 	// callTimeout is how long a forwarder may take to answer.
 	callTimeout = 10 * time.Second
 )
@@ -81,6 +83,8 @@ type BackendList struct {
 	Reason     string             `json:"Reason,omitempty"`     // why there are none
 	Pending    bool               `json:"Pending,omitempty"`    // there may soon be some, so a TCP client waits
 	MarkPublic bool               `json:"MarkPublic,omitempty"` // see host.Namespace.DialFor
+	// Replicas has short IDs of a TCP port's running workloads, ready or not, from which the forwarder learns of starts.
+	Replicas []string `json:"Replicas,omitempty"`
 	// Sources are the IPv4 and IPv6 address from which an import connects to loopback. Nil leaves that to the kernel.
 	Sources []netip.Addr `json:"Sources,omitempty"`
 }
