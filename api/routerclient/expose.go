@@ -13,7 +13,8 @@ type ExposeRequest struct {
 	Masquerade *bool    `json:"masquerade,omitempty"`          // nil: unchanged
 	Publish    []string `json:"publish,omitempty" list:"long"` // to hide: [ADDRESS:]PORT[/udp] is enough
 	Import     []string `json:"import,omitempty"`              // to hide: NAME or NAME:PORT[/udp] is enough
-	// ProxyProtocol is the PROXY protocol header that the ports in Publish send: "v1", "v2" or "" for none.
+	// ProxyProtocol is the PROXY protocol header that the ports in Publish send: "v1", "v2" or "off". Empty means
+	// off, except that a stored port with the same backend keeps its setting.
 	ProxyProtocol string `json:"proxy_protocol,omitempty"`
 	// PrivateSource makes the backends of the ports in Publish see even public clients as a private address. Nil
 	// means false, except that a stored port with the same backend keeps its setting.
