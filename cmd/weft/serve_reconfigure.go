@@ -207,6 +207,7 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 	if err != nil {
 		return changeResult{}, err
 	}
+	change = change.WithAlias(given)
 	nextSettings, err := change.Apply(given, file, inherited)
 	if err != nil {
 		return changeResult{}, badChange(err)

@@ -99,6 +99,12 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 		return nil, nil, err
 	}
 
+	if saved.hasOutdatedName(file, stateDir) {
+		saved.removeFlag("name")
+		saved.removeFlag("nickname")
+		replaced = append(replaced, "nickname")
+	}
+
 	for _, name := range Names() {
 		_, isSaved := saved[name]
 		_, inFile := file.Value(name)
