@@ -92,6 +92,50 @@ var bootCases = map[string]bootCase{
 		before: "WEFT_HOST=192.0.2.1", after: "WEFT_HOST 192.0.2.1", want: "--host=192.0.2.1", problem: "line 1 is ignored",
 	},
 
+	"a misspelled name, whose effect is reported": {
+		before: "WEFT_MTU=1300", after: "WEFT_MTUU=1400", want: "--mtu=1300", problem: "last good value",
+	},
+	"a misspelled listener, whose effect is reported": {
+		after: "WEFT_METRICS=true", want: "--metrics-addr=", problem: "that listener off",
+	},
+	"a stray name beside a valid listener": {
+		after: "WEFT_METRICS_ADDR=:9100 | WEFT_METRICS=true", want: "--metrics-addr=:9100", problem: "line 2 is ignored",
+	},
+	"a stray line beside valid TLS": {
+		after:   tcpProxyLines + " | WEFT_TLSKEY /old",
+		want:    "--proxy-listen=tcp://127.0.0.1:2376 --tlscacert=/ca --tlscert=/cert --tlskey=/key",
+		problem: "line 5 is ignored",
+	},
+	"a setting that is disabled by slashes": {
+		before: "WEFT_ACCEPT_ROUTES=private", after: "//WEFT_ACCEPT_ROUTES=private", problem: "line 1 is ignored",
+	},
+	"a listener that is disabled by slashes": {
+		before: "WEFT_METRICS_ADDR=:9100", after: "// WEFT_METRICS_ADDR=:9100", problem: "line 1 is ignored",
+	},
+
+	"shell syntax in a nickname": {
+		before: "WEFT_NICKNAME=old", after: "WEFT_NICKNAME=$(hostname)", want: "--nickname=old", problem: "nothing expands",
+	},
+	"shell syntax with which an earlier release has started": {
+		before: "WEFT_NAME='$HOST'", after: "WEFT_NAME=$HOST", want: "--name='$HOST'", problem: "nothing expands",
+	},
+	"shell syntax, and no last good values": {
+		lastGood: "lost", after: "WEFT_NICKNAME=${HOST}", want: "--nickname='${HOST}'", problem: "nothing expands",
+	},
+	"shell syntax in a listener": {after: "WEFT_METRICS_ADDR=$IP:9100", want: "--metrics-addr=", problem: "nothing expands"},
+	"shell syntax in a seed":     {after: "WEFT_IPALLOC_INIT=seed=$A,b", problem: "nothing expands"},
+	"shell syntax in the peers":  {after: "WEFT_PEERS=$PEERS", problem: "line 1: WEFT_PEERS"},
+	"shell syntax for Docker":    {after: "DOCKER_HOST=unix:///run/$USER.sock", problem: "nothing expands"},
+	"shell syntax at a first launch": {
+		isNew: true, after: "WEFT_NICKNAME=`hostname`", want: "refused", problem: "nothing expands",
+	},
+	"shell syntax in single quotes": {after: "WEFT_NICKNAME='$a'", want: "--nickname='$a'"},
+	"a dollar sign in a password":   {after: "WEFT_WEAK_PASSWORD=true | WEFT_PASSWORD=$hunter2`$(x)"},
+	"a dollar sign in a pattern": {
+		after: "WEFT_HOSTNAME_MATCH=(a)$|b | WEFT_HOSTNAME_REPLACEMENT=${1}x",
+		want:  "--hostname-match='(a)$|b' --hostname-replacement='${1}x'",
+	},
+
 	"two settings that conflict": {
 		before: "WEFT_NODE=true", after: "WEFT_NODE=true | WEFT_ACCEPT_EXIT=vpn | WEFT_RELAY=off",
 		want: "--node --relay=off", problem: "line 2: line 1",
@@ -198,6 +242,8 @@ func (c bootCase) run(t *testing.T) (result, problems, output string) {
 	t.Setenv("WEFT_STATE_DIR", ".")
 	t.Setenv("WEFT_RUN_DIR", "run")
 	t.Setenv(notifyVariable, "")
+	// The launch exports the file's variable unless it is set, and the test must not leave it behind.
+	t.Setenv(dockerHostVariable, "")
 	c.prepare(t)
 
 	var out bytes.Buffer

@@ -19,6 +19,8 @@ type Assignment struct {
 	Line        int // where it begins, counted from 1
 	// LooksCommented is set if the unquoted part of Value has a "#" where a shell would start a comment.
 	LooksCommented bool
+	// LooksExpanded is set if a shell would replace a part of Value, as in $HOSTNAME or $(hostname).
+	LooksExpanded bool
 }
 
 var assignmentStart = regexp.MustCompile(`^(?:export[\s\pZ]+)?([A-Za-z_][A-Za-z0-9_]*)[\t \pZ]*=`)
@@ -30,10 +32,13 @@ var weftAssignment = regexp.MustCompile(`WEFT_[A-Z0-9_]+=`)
 // intendedName finds the variable that a line which is no assignment was meant to set, as in "WEFT_MTU: 1300".
 var intendedName = regexp.MustCompile(`(?i)WEFT[\w-]+`)
 
+// disabledLine matches a line that was meant to set nothing, although it is no comment in this syntax.
+var disabledLine = regexp.MustCompile(`(?i)^(//|/\*|--\s|<!--|::|rem\s|unset\s)`)
+
 // EnvFile parses an environment file with the quoting rules of EnvironmentFile= in systemd.exec(5).
 // It also accepts every encoding that Decode does, "export" before a name, and a comment after a
 // closing quote. Nothing is expanded, and "#" within a value is literal. ignored lists the lines that
-// are neither assignments nor comments, each with the name of weft's variable in it, if any.
+// are neither assignments nor comments, each with the name of the variable of weft that it was meant to set, if any.
 //
 // Each malformed assignment adds an error that names its variable, and the other lines are still returned.
 func EnvFile(b []byte) (all, ignored []Assignment, err error) {
@@ -75,7 +80,11 @@ func EnvFile(b []byte) (all, ignored []Assignment, err error) {
 				errs = append(errs, fmt.Errorf("line %d: the value of %s %s", line, a.Name, problem))
 			}
 		} else if trimInvisible(firstLine) != "" && firstLine[0] != '#' && firstLine[0] != ';' {
-			ignored = append(ignored, Assignment{Name: intendedName.FindString(firstLine), Line: line})
+			a := Assignment{Line: line}
+			if !disabledLine.MatchString(firstLine) {
+				a.Name = intendedName.FindString(firstLine)
+			}
+			ignored = append(ignored, a)
 		}
 
 		line += strings.Count(text[:len(text)-len(rest)], "\n")
@@ -90,6 +99,9 @@ func isBlank(r rune) bool { return r != '\n' && (unicode.IsSpace(r) || unicode.I
 // shellComment matches unquoted text in which a shell would see a comment.
 var shellComment = regexp.MustCompile(`^(?:[^\n\\]|\\.)*?[\t\pZ]#`)
 
+// shellExpansion matches text outside single quotes in which a shell would substitute a variable or a command.
+var shellExpansion = regexp.MustCompile("(?:^|[^\\\\])(?:\\$[\\w({]|`)")
+
 // readValue reads a value into a: any number of quoted parts, and then unquoted text up to the end of the line. It
 // returns the text after that line. closed is false if a quote is not closed.
 func (a *Assignment) readValue(text string) (rest string, closed bool) {
@@ -102,6 +114,7 @@ func (a *Assignment) readValue(text string) (rest string, closed bool) {
 			part, text, closed = strings.Cut(next[1:], "'")
 		case strings.HasPrefix(next, `"`):
 			part, text, closed = unescape(next[1:], '"', "\"\\`$")
+			a.LooksExpanded = a.LooksExpanded || shellExpansion.MatchString(strings.TrimSuffix(next, text))
 		// A space and "#" after a closing quote begin a comment.
 		case afterQuote && next != text && strings.HasPrefix(next, "#"):
 			_, rest, _ = strings.Cut(next, "\n")
@@ -110,6 +123,7 @@ func (a *Assignment) readValue(text string) (rest string, closed bool) {
 			part, rest, _ = unescape(next, '\n', "")
 			a.Value += strings.TrimRight(part, " \t")
 			a.LooksCommented = shellComment.MatchString(text)
+			a.LooksExpanded = a.LooksExpanded || shellExpansion.MatchString(strings.TrimSuffix(next, rest))
 			return rest, true
 		}
 

@@ -25,6 +25,9 @@ var envFiles = map[string]string{
 	"A=caf\xe9":                                "[] [] line 1: the value of A is not text in UTF-8: save the file again as UTF-8",
 	"\x7fELF\x00\x00":                          "[] [] " + ErrNotText.Error(),
 	"A=1\nB=\"secret\nC=2":                     "[{A 1 1} {C 2 3}] [] line 2: the value of B has no closing quote",
+	"//WEFT_A=1\n/* WEFT_A=1 */\n-- WEFT_A=1":  "[] [1 2 3]",
+	"REM WEFT_A=1\nunset WEFT_A":               "[] [1 2]",
+	"set WEFT_A=1\n- WEFT_B=1":                 "[] [1WEFT_A 2WEFT_B]",
 	"export WEFT_MTU: 1300":                    "[] [1WEFT_MTU]",
 	"A=\"a\nWEFT_B=\"secret\"":                 "[{WEFT_B secret 2}] [] line 1: the value of A has no closing quote",
 	"A=a WEFT_B=secret":                        "[] [] line 1: the value of A contains WEFT_B=, which needs a line of its own",
@@ -64,8 +67,8 @@ func FuzzEnvFile(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		all, _, _ := EnvFile(b)
 		for _, a := range all {
-			quoted := a.Name + `="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(a.Value) + `"`
-			a.LooksCommented = false // it is quoted now
+			quoted := a.Name + `="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`").Replace(a.Value) + `"`
+			a.LooksCommented, a.LooksExpanded = false, false // it is quoted now
 			again, _, err := EnvFile([]byte(quoted))
 			a.Line = 1
 			if len(quoted) <= MaxEnvFile && !reflect.DeepEqual(again, []Assignment{a}) {
@@ -89,6 +92,28 @@ func TestValuesThatLookCommented(t *testing.T) {
 		"A=alpha\nB=b # no": false,
 	} {
 		if all, _, err := EnvFile([]byte(text)); err != nil || all[0].LooksCommented != want {
+			t.Errorf("%q: %+v, %v", text, all, err)
+		}
+	}
+}
+
+func TestValuesThatLookExpanded(t *testing.T) {
+	for text, want := range map[string]bool{
+		"A=$HOSTNAME":      true,
+		"A=a-${B}":         true,
+		"A=$(hostname -s)": true,
+		"A=`hostname`":     true,
+		`A="$HOSTNAME"`:    true,
+		`A='a'"$B"'c'`:     true,
+		"A=a$":             false,
+		"A='$HOSTNAME'":    false,
+		`A=\$B`:            false,
+		`A="\$B"`:          false,
+		`A="a" # not $B`:   false,
+		"A=a\nB=$HOSTNAME": false,
+		"A=\"a\"\nB=$HOME": false,
+	} {
+		if all, _, err := EnvFile([]byte(text)); err != nil || all[0].LooksExpanded != want {
 			t.Errorf("%q: %+v, %v", text, all, err)
 		}
 	}

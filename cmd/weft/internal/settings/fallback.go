@@ -75,6 +75,17 @@ func offValuesFor(name string) map[string]string {
 	return nil
 }
 
+// describeFallback says what FallBack does about a misspelled line that resembles a flag's variable, if anything.
+func (f File) describeFallback(name string) string {
+	switch _, hasEntry := f.Vars[EnvName(name)]; {
+	case hasEntry || !IsSetting(name):
+		return ""
+	case offValuesFor(name) != nil:
+		return " Until you correct or delete the line, systemd starts the router with that listener off"
+	}
+	return " Until you correct or delete the line, systemd starts the router with that setting's last good value"
+}
+
 // FallBack lets an unattended launch, as at boot, start although somebody has made a mistake in the settings file. It
 // repairs the entries in memory, in the maps of s, and leaves the file alone. faults are the errors in the file, and
 // warnings is the result of [File.Warnings].
@@ -99,11 +110,13 @@ func (f File) FallBack(faults []error, warnings []string, stateDir string) bool 
 	// Repair each flag that a fault or a warning names. The first case that fits applies.
 	for _, name := range slices.Concat(faulty, flagsNamedIn(strings.Join(warnings, "\n"))) {
 		variable := EnvName(name)
-		_, hasEntry := f.Vars[variable]
+		entry, hasEntry := f.Vars[variable]
 		isFaulty := slices.Contains(faulty, name)
 		featureOff := offValuesFor(name)
 
 		switch {
+		// A valid line applies, whatever other lines resemble it.
+		case hasEntry && !isFaulty:
 		// The setting belongs to a feature in offValues. All settings of that feature are turned off, after this loop.
 		case featureOff != nil && !isUnreadable:
 			maps.Copy(f.turnedOff, featureOff)
@@ -112,12 +125,14 @@ func (f File) FallBack(faults []error, warnings []string, stateDir string) bool 
 			if isFaulty {
 				delete(f.Vars, variable)
 			}
+		// Earlier releases ran with shell syntax as text, so that stands in for a lost last good value.
+		case entry.LooksExpanded && IsSetting(name) && lastGood == nil:
+			f.Vars[variable] = textinput.Assignment{Value: entry.Value}
 		// There is no last good value to return to.
 		case isFaulty && (!IsSetting(name) || lastGood == nil):
 			return false
-		// Return to the last good value. After a mere warning, that is needed only if the file has lost its entry for
-		// the setting, as when the line is misspelled.
-		case isFaulty || !hasEntry:
+		// Return to the last good value. That includes a setting whose only line is misspelled.
+		default:
 			f.replaced[name] = true
 			delete(f.Vars, variable)
 			// A saved flag applies anyway, and is the newer value if `weft set` has changed it without a router.

@@ -26,6 +26,14 @@ var DirFlags = []string{"run-dir", "state-dir"}
 // PathFlags name files. In the settings file, relative paths start at the root, as they do for a service.
 var PathFlags = append([]string{"password-file", "token-file", "tlscacert", "tlscert", "tlskey"}, DirFlags...)
 
+// hostFlags name hosts, so shell syntax in their values is a mistake. In a password or a pattern, it is ordinary text.
+var hostFlags = []string{
+	"nickname", "name", "host", "advertise-address", "ipalloc-init", "http-addr", "metrics-addr", "docker-api",
+	"proxy-listen", "dns-domain", "dns-upstream", "dns-forward", "dns-rewrite", "dns-listen-address",
+}
+
+var errNotExpanded = errors.New("no shell reads this file, so nothing expands $ or `: write the value itself")
+
 // File is the content of the settings file.
 type File struct {
 	Vars         map[string]textinput.Assignment // the last assignment of each name
@@ -94,13 +102,13 @@ func (f File) Export() error {
 	return nil
 }
 
-// Warnings lists the lines that have no effect, or probably not the intended one. It quotes no values, which may be
+// Warnings lists the lines that set nothing, or probably not what was meant. It quotes no values, which may be
 // secrets. known lists the variables that some command reads.
 func (f File) Warnings(known []string) (warnings []string) {
 	warn := func(line int, reason, meant string) {
 		text := fmt.Sprintf("%s: line %d is ignored: %s", FilePath, line, reason)
 		if hint := typo.Hint(meant, known); hint != "" {
-			text += ": " + hint
+			text += ": " + hint + f.describeFallback(flagsNamedIn(hint)[0])
 		}
 		warnings = append(warnings, text)
 	}
@@ -115,6 +123,11 @@ func (f File) Warnings(known []string) (warnings []string) {
 			warnings = append(warnings, fmt.Sprintf("%s: line %d: the # and the text after it are part of the value "+
 				"of %s: move a comment to a line of its own, or quote the value if the # belongs to it",
 				FilePath, v.Line, name))
+		}
+
+		// This is only a warning, because a bad line for another program's variable would stop the router at boot.
+		if v := f.Vars[name]; v.LooksExpanded && name == "DOCKER_HOST" {
+			warnings = append(warnings, fmt.Sprintf("%s: line %d: %s: %v", FilePath, v.Line, name, errNotExpanded))
 		}
 
 		// Guess which variable was meant, in case the name is in lower case or has Weave Net's prefix.

@@ -64,10 +64,14 @@ func (l *Layers) ApplyFile(flags *pflag.FlagSet, all bool) error {
 			return
 		}
 
-		if err := setFlag(flags, f.Name, value); err != nil {
+		v := l.File.Vars[EnvName(f.Name)]
+		err := errNotExpanded
+		if !v.LooksExpanded || !slices.Contains(hostFlags, f.Name) {
+			err = setFlag(flags, f.Name, value)
+		}
+		if err != nil {
 			// A failed Set leaves zero, which would cause further errors. The default is always valid.
 			_ = f.Value.Set(f.DefValue)
-			v := l.File.Vars[EnvName(f.Name)]
 			errs = append(errs, fmt.Errorf("%s: line %d: %s: %w", FilePath, v.Line, v.Name, err))
 			return
 		}
@@ -110,6 +114,10 @@ func (l *Layers) KeepSaved(flags *pflag.FlagSet, stateDir string) {
 
 func (l *Layers) apply(saved Saved, flags *pflag.FlagSet, stateDir string) (err error) {
 	l.FromSaved = map[string]bool{}
+	if saved.hasOutdatedName(l.File, stateDir) {
+		delete(saved, "name")
+	}
+
 	for name, values := range saved {
 		flag := flags.Lookup(name)
 		overridesFile := l.FromFile[name] && saved.overridesFile(name, l.File)
