@@ -29,6 +29,7 @@ func TestOnlyFullTunnelsHaveAnIPv6Address(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			var config routerclient.ClientConfig
 			config.Addresses, config.AllowedIPs = parse(c.addresses), parse(c.allowedIPs)
+			config.PlaceholderIPv6 = config.DerivePlaceholder() // as the router does
 
 			got := regexp.MustCompile(`(?m)^Address = .*`).FindString(wgQuickConfig(config, ""))
 			if want := "Address = " + c.want; got != want {
