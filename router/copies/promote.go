@@ -40,14 +40,16 @@ func (t *Tracker) Promote(
 			continue
 		}
 
-		// The time orders promotions between hosts without contact. Among the others, the later wins whatever its clock.
+		// The time orders promotions between hosts without contact. A host that has heard of one outranks it, even
+		// if its own clock is behind.
 		claim.Rank = max(t.opts.Now().UnixNano(), t.records[claim.Service].Rank+1, primaryRank+1)
 		promotion := routerclient.Promotion{Service: claim.Service, Superseded: []string{}}
 		var live []hostCopy
 		for _, rival := range t.rivalsLocked(claim, competes) {
 			claim.Rank = max(claim.Rank, rival.Rank+1)
 			promotion.Superseded = append(promotion.Superseded, rival.host.Record.Nickname)
-			if isLive != nil && slices.ContainsFunc(rival.containers, func(id string) bool { return isLive(rival.host, id) }) {
+			isLiveThere := func(id string) bool { return isLive(rival.host, id) }
+			if isLive != nil && slices.ContainsFunc(rival.containers, isLiveThere) {
 				live = append(live, rival)
 			}
 		}

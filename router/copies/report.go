@@ -44,7 +44,8 @@ func (t *Tracker) Report() (out []report.Copy) {
 	}
 
 	slices.SortFunc(out, func(a, b report.Copy) int {
-		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.Host, b.Host))
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Nickname, b.Nickname),
+			cmp.Compare(a.Host, b.Host))
 	})
 	return out
 }
