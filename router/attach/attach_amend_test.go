@@ -21,7 +21,7 @@ func TestAllowChangesOnlyTheRules(t *testing.T) {
 		if err != nil || fmt.Sprint(out.Addresses) != "[10.32.9.9]" {
 			t.Fatalf("request %+v returned %+v, %v; want the address 10.32.9.9", req, out, err)
 		}
-		if a := h.store.get(key); a.Access != want || len(a.Addrs) != 1 || !a.NoMulticast {
+		if a := h.store.get(key); withoutSlot(a.Access) != want || len(a.Addrs) != 1 || !a.NoMulticast {
 			t.Errorf("request %+v stored %+v, want only the access rules changed to %+v", req, a, want)
 		}
 	}
@@ -166,25 +166,31 @@ func TestWarningsOfAnAttach(t *testing.T) {
 }
 
 // Rules reach a container both with a new address and without one, by different code.
-func TestAllowWarnsOfFurtherReplicas(t *testing.T) {
-	address := []string{"10.32.9.9/24"}
-	for _, number := range []string{"1", ""} {
-		h := newRealHost(t)
-		h.engine.labels = map[string]string{labelComposeProject: "shop", "com.docker.compose.container-number": number}
-		h.engine.set("", dockerID("c1"), h.process())
+func TestAllowNamesOtherReplicas(t *testing.T) {
+	h := newRealHost(t)
+	h.engine.labels = scriptSpec("c1", "shop/db/1", nil).Labels
+	h.engine.set("", dockerID("c1"), h.process())
+	sibling := attachment{Key: dockerID("c2"), Name: "c2", Access: Access{}.withLabels("c2", h.engine.labels)}
+	h.stored(withAddr(1, sibling))
 
-		for _, req := range []Request{
-			{Addrs: address, Allow: new("api")},
-			{Allow: new("api,web")},
-			{Addrs: address},
-			{RemoveAllow: true},
-		} {
-			req.Container = "c1"
-			out, err := h.Attach(t.Context(), req)
-			warns := strings.Contains(fmt.Sprint(out.Warnings), "replicas that Compose adds")
-			if want := number != "" && req.Allow != nil; err != nil || warns != want {
-				t.Errorf("replica %q: Attach(%+v) = %+v, %v; want a warning: %t", number, req, out, err, want)
-			}
+	address := []string{"10.32.9.9/24"}
+	for _, tc := range []struct {
+		req   Request
+		warns bool
+		next  string // the service's rules
+	}{
+		{Request{Addrs: address, Allow: new("api")}, true, "api"},
+		{Request{Allow: new("api,web")}, true, "api,web"},
+		{Request{Addrs: address}, false, "api,web"},
+		{Request{Addrs: address, RemoveAllow: true}, false, ""},
+	} {
+		tc.req.Container = "c1"
+		out, err := h.Attach(t.Context(), tc.req)
+		if warns := strings.Contains(fmt.Sprint(out.Warnings), "repeat the command for them: c2"); err != nil || warns != tc.warns {
+			t.Errorf("Attach(%+v) = %+v, %v; want a warning: %t", tc.req, out, err, tc.warns)
+		}
+		if got := h.store.ruleEntries()[sibling.Access.Compose.Slot].Access.Rules; got != tc.next {
+			t.Errorf("after Attach(%+v), the service has the rules %q, want %q", tc.req, got, tc.next)
 		}
 	}
 }

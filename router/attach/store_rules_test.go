@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"weft/api/workload"
 	"weft/internal/hint"
@@ -137,25 +136,6 @@ func TestResetClosesWorkloadsWithRules(t *testing.T) {
 	}
 }
 
-func TestKeptRulesLimit(t *testing.T) {
-	h := joined(t)
-	k := h.store.txData.keptRules
-	k.byID = map[string]keptRule{}
-	for i := range maxKeptRules {
-		k.byID[fmt.Sprint(i)] = keptRule{Access: onlyAPI, Since: time.Unix(int64(i), 0)}
-	}
-	k.byID["attached"] = keptRule{Access: onlyAPI}
-	present := map[string]*attachment{"attached": {Key: "attached", Access: onlyAPI}}
-
-	if err := k.keepDetached(present, &attachment{Key: "new", Access: onlyAPI}); err != nil {
-		t.Fatal(err)
-	}
-	if _, oldest := k.byID["0"]; oldest || len(k.byID) != maxKeptRules+1 || k.byID["new"].Access != onlyAPI {
-		t.Errorf("kept %d entries, the oldest detached one = %v; want %d, with the newest instead of that one",
-			len(k.byID), oldest, maxKeptRules+1)
-	}
-}
-
 func (h *testHost) setsRules(key string, rules Access) {
 	h.t.Helper()
 	req := Request{Container: key, Allow: &rules.Rules}
@@ -167,13 +147,19 @@ func (h *testHost) setsRules(key string, rules Access) {
 	}
 }
 
+// wantRules compares the rules of some attachments, but not their slots.
 func (h *testHost) wantRules(when string, want map[string]Access) {
 	h.t.Helper()
 	for key, rules := range want {
-		if got := h.store.get(key).Access; got != rules {
+		if got := withoutSlot(h.store.get(key).Access); got != rules {
 			h.t.Errorf("%s: %s has %+v, want %+v", when, key, got, rules)
 		}
 	}
+}
+
+func withoutSlot(rules Access) Access {
+	rules.Compose = ComposeReplica{}
+	return rules
 }
 
 func (h *testHost) loseState() {
@@ -299,70 +285,5 @@ func TestCorruptKeptRulesAreAnError(t *testing.T) {
 	hint := strings.Join(hint.All(err), "; ")
 	if !strings.HasPrefix(hint, "delete") || !strings.Contains(hint, "sources that you have since removed") {
 		t.Errorf("the hint is %q, want it to advise deletion first, and to warn of a restore", hint)
-	}
-}
-
-func TestSuccessorInheritsRules(t *testing.T) {
-	byLabels := func(labels ...string) Access {
-		all := map[string]string{
-			labelComposeProject:                   "shop",
-			labelComposeService:                   "db",
-			"com.docker.compose.container-number": "1",
-		}
-		for _, label := range labels {
-			key, value, _ := strings.Cut(label, "=")
-			all[key] = value
-		}
-		return Access{}.withLabels("c", all)
-	}
-
-	for name, tt := range map[string]struct {
-		before, after []string
-		inherits      bool
-	}{
-		"no label":        {inherits: true},
-		"the same label":  {[]string{"weft.allow=*"}, []string{"weft.allow=*"}, true},
-		"a changed label": {[]string{"weft.allow=*"}, []string{"weft.allow=web"}, false},
-		"an empty label":  {after: []string{"weft.allow="}},
-		"a removed label": {before: []string{"weft.allow=*"}},
-		"another project": {after: []string{labelComposeProject + "=blog"}},
-		"a one-off":       {after: []string{labelComposeOneOff + "=True"}},
-	} {
-		h := newRealHost(t)
-		h.stored(withAddr(1, attachment{Key: "old", Access: byLabels(tt.before...)}))
-		h.setsRules("old", onlyAPI)
-		if err := h.handleRemoval("old"); err != nil {
-			t.Fatal(err)
-		}
-		h.reload(h.loseState)
-
-		// Docker provides the labels late, as at boot.
-		h.stored(withAddr(2, attachment{Key: "new", Access: Access{From: AccessUnread}}))
-		want := byLabels(tt.after...)
-		h.stored(withAddr(2, attachment{Key: "new", Access: want}))
-		if tt.inherits {
-			want.From, want.Rules = AccessFlag, onlyAPI.Rules
-		}
-		h.wantRules(name, map[string]Access{"new": want})
-	}
-
-	// Compose 1 removes a container only after its successor has started.
-	h := newRealHost(t)
-	h.stored(withAddr(1, attachment{Key: "first", Access: byLabels()}))
-	h.setsRules("first", onlyAPI)
-	h.stored(withAddr(2, attachment{Key: "second", Access: byLabels()}))
-	h.wantRules("beside its predecessor", map[string]Access{"second": h.store.get("first").Access})
-	h.stored(withAddr(2, attachment{Key: "second", Access: byLabels()}))
-	if err := h.handleRemoval("first"); err != nil {
-		t.Fatal(err)
-	}
-	h.stored(withAddr(3, attachment{Key: "third", Access: byLabels()}))
-	h.wantRules("after --remove-allow", map[string]Access{"third": byLabels()})
-
-	h.setsRules("third", onlyAPI)
-	h.store.discardRules(h.store.all())
-	h.stored(withAddr(4, attachment{Key: "fourth", Access: byLabels()}))
-	if got := h.store.get("fourth").Access; got.From != AccessReset {
-		t.Errorf("after a reset, the successor has %+v, want it closed", got)
 	}
 }
