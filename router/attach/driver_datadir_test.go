@@ -232,7 +232,7 @@ func TestDataDirectories(t *testing.T) {
 			if canStart := subnet == pfx("10.32.7.0/24"); canStart != strings.Contains(tt.networks, "shop") {
 				t.Errorf("the subnet of shop is %v, with the error %v", subnet, err)
 			}
-			if rules := h.store.keptRulesOf(Spec{Key: dockerID("c1")}).Access; (rules == shopRules) == tt.noRules {
+			if rules := h.store.ruleEntries()[dockerID("c1")].Access; (withoutSlot(rules) == shopRules) == tt.noRules {
 				t.Errorf("the rules of c1 are %+v", rules)
 			}
 		})
