@@ -13,7 +13,7 @@ import (
 // TestRulesPassToSuccessors replaces containers that have rules from --allow in each way, across an upgrade from the
 // latest release and a rollback to it. The package attach tests the further cases without Docker.
 //
-//weft:stage variants
+//weft:stage variants any-docker
 func TestRulesPassToSuccessors(t *testing.T) {
 	variant(t, true)
 	netlab.Require(t, "root", "docker")
