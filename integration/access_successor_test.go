@@ -13,10 +13,10 @@ import (
 // TestRulesPassToSuccessors replaces containers that have rules from --allow in each way, across an upgrade from the
 // latest release and a rollback to it. The package attach tests the further cases without Docker.
 //
-//weft:stage variants any-docker
+//weft:stage variants
 func TestRulesPassToSuccessors(t *testing.T) {
 	variant(t, true)
-	netlab.Require(t, "root", "docker")
+	netlab.Require(t, "root", "current-docker")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1")
 	h := hs[0]
