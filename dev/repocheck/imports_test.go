@@ -125,15 +125,23 @@ type pkg struct {
 	Export                string // the compiled package, with the flag -export
 }
 
+// ownPackages caches the result of packages. The tests of this package run one at a time.
+var ownPackages []pkg
+
+// packages lists this module's packages. The caller must not change the result.
 func packages(t *testing.T) []pkg {
 	t.Helper()
-	return listPackages(t, "weft/...")
+	if ownPackages == nil {
+		ownPackages = listPackages(t, "weft/...")
+	}
+	return ownPackages
 }
 
 // listPackages runs `go list` with the given flags and patterns.
 func listPackages(t *testing.T, args ...string) []pkg {
 	t.Helper()
-	args = append([]string{"list", "-json"}, args...)
+	// For all fields, Go would hash every file that the packages depend on, to report whether they are stale.
+	args = append([]string{"list", "-json=ImportPath,Dir,Name,GoFiles,Imports,Export"}, args...)
 	cmd := exec.CommandContext(t.Context(), "go", args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
