@@ -24,7 +24,8 @@ if ! [ -x "$dir/bin/dockerd" ]; then
 	rm -rf "$dir"
 	micromamba create -y -q -p "$dir" -c conda-forge runc=$runc docker-cli=$cli docker-compose=$compose >&2
 	# With the default optimization, like Docker's own packages: the benchmarks use this daemon as their baseline.
-	CGO_ENABLED=0 go build -buildvcs=false -o "$dir/built/" -ldflags "$ldflags" tool \
+	# The compiler needs less CPU time if it collects garbage less often.
+	GOGC=400 CGO_ENABLED=0 go build -buildvcs=false -o "$dir/built/" -ldflags "$ldflags" tool \
 		2>&1 | sed '/^go: downloading/d' >&2
 	mv "$dir"/built/{docker-proxy,containerd-shim-runc-v2} "$dir/bin/"
 	ln -s /usr/bin/tini-static "$dir/bin/docker-init" # for `docker run --init`

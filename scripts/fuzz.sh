@@ -2,7 +2,7 @@
 # Runs every fuzz target in the module for a number of inputs (2000x) or a duration (10m). A failing input is
 # written to the package's testdata/fuzz. Each package is compiled once, and two targets run at a time.
 #
-# `make test-system` uses a count: when a duration expires, Go may report the worker that it has just stopped as a
+# `make fuzz` uses a count by default: when a duration expires, Go may report the worker that it has just stopped as a
 # failure ("context deadline exceeded").
 set -euo pipefail
 amount=${1:-2000x}
