@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
 
 	"weft/router/statefile/statedb"
@@ -38,6 +39,18 @@ func (dir *dataDir) lacks(id string) bool { return !dir.Absent[id].IsZero() }
 func (dir *dataDir) awaits(id string) bool {
 	// A clock that has been set back must not extend the limit without bounds.
 	return time.Since(dir.Absent[id]).Abs() < absenceLimit
+}
+
+// IsAbsent reports whether a container, given by its short ID, counts as stopped because Docker runs on another data
+// directory.
+func (m *Manager) IsAbsent(shortID string) bool {
+	dir := m.driver.dataDir.Load()
+	for id := range dir.Absent {
+		if strings.HasPrefix(id, shortID) {
+			return dir.awaits(id)
+		}
+	}
+	return false
 }
 
 func loadDataDir(db statedb.Store) (*dataDir, error) {
