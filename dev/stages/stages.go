@@ -32,7 +32,7 @@ var All = []Stage{
 	{
 		Name:      "ipam",
 		Lane:      VirtualTime,
-		Packages:  []string{"./ipam", "./router/addrspace", "./router/attach/endpoints"},
+		Packages:  []string{"./ipam", "./router/addrspace", "./router/attach/endpoints", "./router/copies"},
 		UnitTests: true,
 	},
 	{Name: "kernel-hosts", Lane: VirtualTime},
