@@ -9,18 +9,18 @@ import (
 	"weft/internal/netlab"
 )
 
-// statefulProject keeps its data in a bind mount where the image declares a volume. web has only a configuration file.
+// statefulProject keeps its data in a bound directory. web has only a configuration file.
 const statefulProject = `services:
-  db: {image: store, stop_signal: KILL, command: httpd -f -h /data, volumes: ["./data:/data"]}
+  db: {image: busybox, stop_signal: KILL, command: httpd -f -h /data, volumes: ["./data:/data"]}
   web: {image: busybox, stop_signal: KILL, command: sleep 1d, volumes: ["./conf:/conf"], depends_on: [db]}
 networks: {default: {driver: weft, ipam: {driver: weft}}}
 `
 
-// refusesCopy checks that a command fails, because the service db has its data on another host.
-func refusesCopy(t *testing.T, h guideHost, command, other string) {
+// refusesCopy checks that a command fails, because the service db has its home on another host.
+func refusesCopy(t *testing.T, h namedRunner, command, home string) {
 	t.Helper()
 	stdout, stderr, err := h.Run("sh", "-c", command)
-	missing := hasParts(stdout+stderr, "shop/db already keeps its data on "+other, "scale: 0", "weft.copy=")
+	missing := hasParts(stdout+stderr, "shop/db has its home on "+home, "scale: 0", "weft promote shop")
 	if err == nil || missing != nil {
 		t.Fatalf("%s: %s: got %v, want a refusal: %v", h.Name(), command, err, missing)
 	}
@@ -55,14 +55,13 @@ func secondCopy(t *testing.T, options netlab.HostOptions, compose string) {
 	first, second := hs[0], hs[1]
 	for _, h := range hs {
 		h.save(t, "compose.yaml", statefulProject)
-		on(t, h, `mkdir data; touch conf; echo `+h.Name()+` >data/index.html
-			base=$(docker create busybox); docker commit --change 'VOLUME /data' $base store; docker rm $base`)
+		on(t, h, `mkdir data; touch conf; echo `+h.Name()+` >data/index.html`)
 	}
 	fetch := append(append(strings.Fields(compose), "exec", "-T", "web"), httpGet("db")...)
 
 	t.Log("a stopped copy keeps depends_on from starting another, however often")
 	on(t, first, compose+" up -d")
-	says(t, second.Host, 30*time.Second, []string{"status", "dns"}, "db")
+	says(t, second.Host, 30*time.Second, []string{"status", "homes"}, "shop/db")
 	on(t, first, compose+" stop db")
 	refusesCopy(t, second, compose+" up -d web", "host1")
 	refusesCopy(t, second, compose+" up -d web", "host1")
@@ -73,22 +72,27 @@ func secondCopy(t *testing.T, options netlab.HostOptions, compose string) {
 	on(t, first, compose+" up -d --force-recreate db")
 	answers(t, second, "^host1$", fetch...)
 
-	t.Log("a primary takes the name")
+	t.Log("only a promotion takes the name, and only with force while the home runs")
 	second.save(t, "compose.override.yaml", "services: {db: {labels: {weft.copy: primary}}}")
-	on(t, second, compose+" up -d")
-	namesCause(t, first.Host, "", true, "shop/db has no name here, because its primary copy is on host2")
+	refusesCopy(t, second, compose+" up -d db", "host1")
+	on(t, second, "rm compose.override.yaml; "+compose+" up --no-start db")
+	promote := forCompose(t, second, compose, "weft promote shop-db-1")
+	on(t, second, "! "+promote+" 2>refusal; grep 'is running on host1' refusal")
+	on(t, second, promote+" --force; "+compose+" up -d")
+	namesCause(t, first.Host, "", false, "has no DNS name: the service shop/db has its home on host2")
 	answers(t, first, "^host2$", fetch...)
 
-	t.Log("the outdated copy does not stand in for a stopped primary, not even through Docker's resolver")
-	on(t, first, compose+" up -d --force-recreate db")
-	on(t, second, compose+" stop db")
+	t.Log("the outdated copy does not stand in for a home that is down, not even through Docker's resolver")
+	on(t, second, compose+" rm -fs db")
+	answers(t, first, "shop/db +host2 +home +shop_default +-", "weft", "status", "homes")
 	answers(t, first, "NXDOMAIN", append(strings.Fields(compose), "exec", "-T", "web", "nslookup", "-type=a", "db.")...)
 
-	on(t, second, compose+" rm -f db")
+	t.Log("doctor's promotion gives it the name back, without a restart")
+	followHint(t, first.Host, "weft doctor", "has no DNS name", "weft promote")
 	answers(t, first, "^host1$", fetch...)
 
-	t.Log("a host whose copy was removed cannot start it again, and scale: 0 removes the refused container")
-	refusesCopy(t, second, compose+" -f compose.yaml run --rm -T web true", "host1")
+	t.Log("the host that has lost the home cannot start its copy again, and scale: 0 removes the refused container")
+	refusesCopy(t, second, compose+" run --rm -T web true", "host1")
 	second.save(t, "compose.override.yaml", "services: {db: {scale: 0}}")
 	on(t, second, compose+" up -d")
 	runsServices(t, second, "web")

@@ -172,10 +172,10 @@ func convertProject(t *testing.T, options netlab.HostOptions, compose string) {
 	first.save(t, override, fmt.Sprintf(shopOverride, 1, 0))
 	second.save(t, override, fmt.Sprintf(shopOverride, 0, 1))
 
-	asWeb := strings.NewReplacer("docker compose", compose, " db", " web",
+	asWeb := strings.NewReplacer("docker compose", compose, " db", " web", "shop-db-1", web,
 		"-i -v shop_data", "-i -v shop_uploads", "shop_data", anonymous, "/var/lib/postgresql/data", "/uploads")
 	follow(t, hs, transcript(asWeb.Replace(section(t, "docs/move-service.md", "Copy the data"))))
-	follow(t, hs, transcript(asWeb.Replace(section(t, "docs/move-service.md", "Start the database on its new host")))[:1])
+	follow(t, hs, transcript(asWeb.Replace(section(t, "docs/move-service.md", "Start the database on its new host")))[:2])
 	on(t, first, compose+" up -d")
 	runsServices(t, first, "db", "proxy", "resolver")
 	runsServices(t, second, "web")

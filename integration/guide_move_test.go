@@ -48,7 +48,7 @@ func moveService(t *testing.T, options netlab.HostOptions, compose string) {
 	hosts := newHosts(t, newLab(t), options, "host1", "host2")
 	launchMesh(t, hosts)
 	hs := guideHosts(t, "shop", hosts...)
-	page := strings.ReplaceAll(section(t, "docs/move-service.md", ""), "docker compose", compose)
+	page := forCompose(t, hs[0], compose, section(t, "docs/move-service.md", ""))
 	for _, h := range hs {
 		h.importPrograms(t, "postgres:17", files, startPostgreSQL)
 		h.save(t, "compose.yaml", quoted(t, page, firstBlock))
@@ -78,6 +78,16 @@ func moveService(t *testing.T, options netlab.HostOptions, compose string) {
 
 	follow(t, hs, transcript(cleanUp))
 	answers(t, old, "^11$", "sh", "-c", compose+" exec"+query)
+}
+
+// forCompose adapts the commands in a text from the docs to a Compose command. Compose 1 is not a plugin of the docker
+// command, and gives containers other names.
+func forCompose(t *testing.T, h runner, compose, text string) string {
+	t.Helper()
+	if strings.HasPrefix(on(t, h, compose+" version --short"), "1.") {
+		text = strings.ReplaceAll(text, "shop-db-1", "shop_db_1")
+	}
+	return strings.ReplaceAll(text, "docker compose", compose)
 }
 
 // runsServices checks which Compose services have containers on a host. want is sorted.
@@ -119,9 +129,8 @@ func TestSplitProjectFailover(t *testing.T) {
 		h.save(t, "compose.yaml", splitProject)
 	}
 
-	// Compose 1 is not a plugin of the docker command.
 	steps := func(page, heading string) []transcriptStep {
-		return transcript(strings.ReplaceAll(section(t, page, heading), "docker compose", "docker-compose"))
+		return transcript(forCompose(t, survivor, "docker-compose", section(t, page, heading)))
 	}
 	fetch := append([]string{"docker-compose", "exec", "-T", "web"}, httpGet("db")...)
 
@@ -139,6 +148,7 @@ func TestSplitProjectFailover(t *testing.T) {
 	answers(t, survivor, "host1 +unreachable", "sh", "-c", failover[0].command)
 	replayStep(t, survivor, failover[0])
 	saveOverrides(t, hs, section(t, "docs/failover.md", "Start the project on another host"))
+	refusesCopy(t, survivor, "docker-compose up -d", "host1")
 	follow(t, hs, failover[1:])
 	runsServices(t, survivor, "db", "web")
 	answers(t, survivor, "^12 apples$", fetch...)

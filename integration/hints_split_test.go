@@ -45,17 +45,23 @@ volumes: {data: {}}
 	hintFor(t, second.Host, explain, "shop_default", "driver: weft")
 	on(t, second, "docker compose down")
 
-	t.Log("both hosts claim to have the primary database")
-	second.save(t, "compose.yaml", converted)
-	for _, h := range hs {
-		h.save(t, "compose.override.yaml", "services: {db: {labels: {weft.copy: primary}}}")
-		on(t, h, "docker compose up -d web")
+	t.Log("a service that runs on both hosts gets a volume")
+	on(t, first, "docker compose down -v")
+	stopsReporting(t, second.Host, "weft status homes", "shop/db")
+	for _, file := range []string{strings.Replace(converted, `"data:/data"`, `"data:/data:ro"`, 1), converted} {
+		for _, h := range hs {
+			h.save(t, "compose.yaml", file)
+			on(t, h, "docker compose up -d")
+		}
 	}
-	const twice = "the service shop/db has a copy here and on "
+	const twice = "the service shop/db has state, and a copy both here and on "
 	namesCause(t, first.Host, "--strict", true, twice+"host2")
 	namesCause(t, second.Host, "--strict", true, twice+"host1")
 	namesCause(t, second.Host, "web db:80", true, "the replicas are on several hosts (host1, host2)")
-	scale := hintFor(t, second.Host, "weft doctor", twice, "scale: 0")
+	promote := hintFor(t, first.Host, "weft doctor", twice, "weft promote")
+	hintFor(t, first.Host, promote, "is running on host2", "--force")
+	runHint(t, first.Host, promote+" --force")
+	scale := hintFor(t, second.Host, "weft doctor", "has no DNS name", "scale: 0")
 	second.save(t, "compose.override.yaml", "services: {db: {"+scale+"}}")
 	on(t, second, "docker compose up -d")
 	// web still runs on both hosts, but has no volume.

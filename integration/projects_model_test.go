@@ -13,7 +13,8 @@ import (
 // This file is the model of TestProjects: who resolves and reaches whom, given what Docker runs. It knows nothing of
 // weft's own state.
 
-// projects are the Compose projects. Each has the services web and db, on the network PROJECT_default.
+// projects are the Compose projects. Each has the services web and db, on the network PROJECT_default. shop
+// also runs the service store, which has state.
 var projects = []string{"shop", "blog"}
 
 func networkOf(project string) string { return project + "_default" }
@@ -56,6 +57,7 @@ type world struct {
 	replicas []*replica
 	allow    map[string]string // the source that `weft attach --allow SOURCE:80` has set, by replica.slot
 	away     *netlab.Host      // dead or partitioned; nil if there is none
+	home     *netlab.Host      // of the service store
 }
 
 func (w world) clone() world {
@@ -68,7 +70,9 @@ func (w world) connected(a, b *netlab.Host) bool { return a == b || (a != w.away
 // named returns the containers that have a name on a network, as far as a host can reach them.
 func (w world) named(from *netlab.Host, name, network string) (found []*replica) {
 	for _, r := range w.replicas {
-		if r.hasName(name, network) && w.connected(from, r.host) {
+		// Only the home ever goes away, and it cannot hear of the failover.
+		superseded := r.service == "store" && r.host != w.home && r.host != w.away
+		if r.hasName(name, network) && w.connected(from, r.host) && !superseded {
 			found = append(found, r)
 		}
 	}

@@ -58,7 +58,7 @@ func (l *projectLab) downAndUp() {
 			}
 		}
 		for _, h := range l.hosts {
-			l.compose(h, project, "down", "--remove-orphans")
+			l.compose(h, project, "--profile", "state", "down", "--remove-orphans")
 		}
 	})
 
@@ -67,6 +67,9 @@ func (l *projectLab) downAndUp() {
 	l.step(fmt.Sprintf("up %s on %s and %s", project, first.Name(), second.Name()), func() {
 		l.compose(first, project, "up", "-d")
 		l.compose(second, project, "up", "-d")
+		if project == "shop" {
+			l.upStore()
+		}
 	})
 }
 
@@ -96,7 +99,8 @@ func (l *projectLab) rename() {
 // recreate replaces a container, as an update does. Its successor must get its addresses.
 func (l *projectLab) recreate() {
 	old := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
-		return r.oneOff || r.project == "" || slices.Contains(l.renamed, r.name)
+		superseded := r.service == "store" && r.host != l.home
+		return r.oneOff || r.project == "" || slices.Contains(l.renamed, r.name) || superseded
 	}))
 	l.step(fmt.Sprintf("recreate %s of %s on %s", old.service, old.project, old.host.Name()), func() {
 		l.compose(old.host, old.project, "up", "-d", "--force-recreate", "--no-deps", old.service)
@@ -266,12 +270,14 @@ func (l *projectLab) flushFirewall() {
 
 func (l *projectLab) killHost() {
 	h := pickOne(l, l.hosts)
+	l.moveStore(h)
 	before := l.clone()
 	l.step("kill "+h.Name(), func() {
 		l.must(h.Kill())
 		l.away, l.dead = h, h
 	})
 
+	l.failOver()
 	l.up()
 	// On another host, `up` may have removed replicas of web that an earlier `scale` added.
 	before.replicas = slices.DeleteFunc(before.replicas, func(r *replica) bool {
@@ -288,6 +294,7 @@ func (l *projectLab) killHost() {
 
 func (l *projectLab) cutOffHost() {
 	h := pickOne(l, l.hosts)
+	l.moveStore(h)
 	others := slices.DeleteFunc(slices.Clone(l.hosts), func(o *netlab.Host) bool { return o == h })
 	// The observer is cut off too, or it would relay.
 	others = append(others, l.observer)
@@ -298,6 +305,7 @@ func (l *projectLab) cutOffHost() {
 		l.away = h
 	})
 
+	l.failOver()
 	l.up()
 	l.keepingServices("reconnect "+h.Name(), func() {
 		for _, o := range others {

@@ -32,6 +32,13 @@ services:
   db:
     <<: *server
     labels: {weft.allow: "web.${COMPOSE_PROJECT_NAME}_default:80"}
+  store:
+    <<: *server
+    labels: {weft.allow: "web.${COMPOSE_PROJECT_NAME}_default:80"}
+    volumes: ["data:/data"]
+    profiles: [state]
+volumes:
+  data:
 networks:
   default: {driver: weft, ipam: {driver: weft}, enable_ipv6: true}
 `
@@ -53,7 +60,8 @@ func publishedPort(project string) string {
 // published ports, the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must
 // match a model in both IP versions, and no denied connection may succeed during one. Addresses are reused, and
 // the UDP and TCP flows of their former holders stay open throughout. So are subnets, to which an observer then
-// returns after a reset, a removal and a restore. One host reboots with a damaged state file.
+// returns after a reset, a removal and a restore. One host reboots with a damaged state file. A service with state
+// moves, and fails over from a dead and from a partitioned host, whose outdated copies then keep running.
 //
 // WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
 //
@@ -73,6 +81,8 @@ func TestProjects(t *testing.T) {
 				}
 			}
 			l.exhaustFreshAddresses()
+			// Doctor would report them.
+			l.removeStoresExcept(l.home)
 
 			t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all))
 			if l.flows.tested == 0 {
@@ -123,6 +133,8 @@ func newProjectLab(t *testing.T, seed uint64) *projectLab {
 		l.compose(l.hosts[i+1], project, "up", "-d")
 		do(t, l.gateway, "expose", "--publish", publishedPort(project)+":web."+networkOf(project)+":80")
 	}
+	l.home = l.hosts[0]
+	l.compose(l.home, "shop", "up", "-d", "store")
 	l.laptop = newDevice(t, newHosts(t, l.lab, netlab.HostOptions{}, "laptop")[0], l.gateway)
 	l.laptop.up(t, "laptop", do(t, l.gateway, "client", "add", "laptop", "--network", networkOf("shop")))
 

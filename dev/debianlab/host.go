@@ -131,6 +131,9 @@ func (h *Host) Reboot() error {
 // PowerOff shuts the host down in order.
 func (h *Host) PowerOff() error { return h.shutDown("poweroff") }
 
+// PowerOn boots the host after PowerOff, and waits until its services have started.
+func (h *Host) PowerOn() error { return h.boot() }
+
 func (h *Host) shutDown(verb string) error {
 	// The shutdown may kill this command, so its error counts only if the host keeps running.
 	_, _, err := h.Run("systemctl", verb)
