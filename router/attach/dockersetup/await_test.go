@@ -2,10 +2,16 @@ package dockersetup
 
 import (
 	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"net/netip"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"weft/docker"
 )
 
 // timedDocker is a driver whose Docker answers from one time until another.
@@ -67,5 +73,28 @@ func TestAwait(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// A launch must not wait two minutes for a Docker that has refused the network.
+func TestRefusalIsRecorded(t *testing.T) {
+	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Api-Version", "1.44")
+		if !strings.HasSuffix(r.URL.Path, "/_ping") {
+			http.Error(w, "not authorized", http.StatusForbidden)
+		}
+	}))
+	defer engine.Close()
+
+	client, err := docker.New(docker.Options{Host: "tcp://" + engine.Listener.Addr().String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	log := slog.New(slog.NewTextHandler(t.Output(), nil))
+	nw := NewNetwork(NetworkOptions{Log: log, Docker: client, Driver: runningDocker{}, Space: defaultSpace{}})
+
+	nw.ensureDefault(t.Context())
+	if got := nw.failure.Load(); got == nil || !strings.Contains((*got).Error(), "not authorized") {
+		t.Errorf("the failure is %v, want Docker's refusal", got)
 	}
 }
