@@ -20,7 +20,7 @@ import (
 // a loopback connection is a socket of this host. With ssh -L, it belongs to the user who has logged in.
 
 // admitsCaller reports whether a request on the loopback address comes from root, from the router's own user, or from a
-// process that the owner, group and mode of Docker's socket admit.
+// process that may connect to Docker's socket.
 func (o Options) admitsCaller(r *http.Request) bool {
 	if o.AllUsers {
 		return true
@@ -30,18 +30,19 @@ func (o Options) admitsCaller(r *http.Request) bool {
 		return true
 	}
 
-	var docker syscall.Stat_t
-	if uid == "" || syscall.Stat(o.DockerSocket, &docker) != nil {
+	socket, err := filepath.EvalSymlinks(o.DockerSocket)
+	if uid == "" || err != nil {
 		return false
 	}
-	// Connecting to a UNIX socket requires write permission.
-	switch {
-	case uid == strconv.Itoa(int(docker.Uid)), docker.Mode&syscall.S_IWOTH != 0:
-		return true
-	case docker.Mode&syscall.S_IWGRP != 0:
-		return groupHasSocket(strconv.Itoa(int(docker.Gid)), uid, inode)
+	groups := groupsOfHolder(uid, inode)
+
+	// Connecting to a UNIX socket requires permission to write to it, and to search the directories above it.
+	admitted := groups != nil && permits(socket, uid, groups, mayWrite)
+	for dir := socket; admitted && dir != filepath.Dir(dir); {
+		dir = filepath.Dir(dir)
+		admitted = permits(dir, uid, groups, maySearch)
 	}
-	return false
+	return admitted
 }
 
 // findCaller returns the user and the inode of the client's socket. They are empty if this host has no such socket.
@@ -62,15 +63,15 @@ func findCaller(r *http.Request) (uid, inode string) {
 	return uid, inode
 }
 
-// groupLines matches the lines of /proc/PID/status that list the process's groups.
-var groupLines = regexp.MustCompile(`\n(Gid|Groups):.*`)
+// groupFields matches the groups in /proc/PID/status that count for files: the last of Gid, and the supplementary ones.
+var groupFields = regexp.MustCompile(`\nGid:.*\t(\d+)\n(?s:.*)\nGroups:(.*)`)
 
-// groupHasSocket reports whether a user's process in a group has a socket open. Unlike /etc/group, the process also
-// shows groups from LDAP, and is visible to a router in a container.
-func groupHasSocket(gid, uid, inode string) bool {
+// groupsOfHolder returns the groups of the user's process that has a socket open, or nil if there is none. Unlike
+// /etc/group, the process also shows groups from LDAP, and is visible to a router in a container.
+func groupsOfHolder(uid, inode string) []string {
 	proc, err := os.Open("/proc")
 	if err != nil {
-		return false
+		return nil
 	}
 	defer proc.Close()
 
@@ -86,20 +87,21 @@ func groupHasSocket(gid, uid, inode string) bool {
 			continue
 		}
 
-		status, _ := os.ReadFile(process + "/status")
-		groups := strings.Join(groupLines.FindAllString(string(status), -1), " ")
-		if !slices.Contains(strings.Fields(groups), gid) {
+		fds, _ := filepath.Glob(process + "/fd/*")
+		holdsSocket := slices.ContainsFunc(fds, func(fd string) bool {
+			target, _ := os.Readlink(fd)
+			return target == "socket:["+inode+"]"
+		})
+		if !holdsSocket {
 			continue
 		}
 
-		fds, _ := filepath.Glob(process + "/fd/*")
-		for _, fd := range fds {
-			if target, _ := os.Readlink(fd); target == "socket:["+inode+"]" {
-				return true
-			}
+		status, _ := os.ReadFile(process + "/status")
+		if fields := groupFields.FindStringSubmatch(string(status)); fields != nil {
+			return append(strings.Fields(fields[2]), fields[1])
 		}
 	}
-	return false
+	return nil
 }
 
 func refuseUser(context.Context, *Request) (any, error) {

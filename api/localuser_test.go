@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -17,6 +18,7 @@ import (
 func TestLocalUsers(t *testing.T) {
 	testenv.NeedRoot(t)
 	const owner, user, dockerGroup = 65001, 65002, 65003
+	const closedDirectory = "a link into a closed directory"
 	plain := syscall.Credential{Uid: user, Gid: user}
 	member := syscall.Credential{Uid: user, Gid: user, Groups: []uint32{7, dockerGroup}}
 
@@ -35,12 +37,15 @@ func TestLocalUsers(t *testing.T) {
 		{"a group that may not connect", member, 0o640, false, "/both", "403"},
 		{"the owner", syscall.Credential{Uid: owner, Gid: user}, 0o600, false, "/both", "200"},
 		{"a socket for all", plain, 0o666, false, "/both", "200"},
+		{"an owner that may not connect", syscall.Credential{Uid: owner, Gid: dockerGroup}, 0o466, false, "/both", "403"},
+		{"a socket for all but the group", member, 0o606, false, "/both", "403"},
+		{closedDirectory, plain, 0o666, false, "/both", "403"},
 		{"no Docker", member, 0, false, "/both", "403"},
 		{"all users", plain, 0o660, true, "/both", "200"},
 		{"the metrics", plain, 0o660, false, "/metrics", "200"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			docker := filepath.Join(t.TempDir(), "docker.sock")
+			docker := filepath.Join(searchableDir(t), "docker.sock")
 			if test.mode != 0 {
 				for _, err := range []error{
 					os.WriteFile(docker, nil, 0o600), os.Chown(docker, owner, dockerGroup), os.Chmod(docker, test.mode),
@@ -49,6 +54,13 @@ func TestLocalUsers(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+			}
+			if test.name == closedDirectory {
+				link := filepath.Join(searchableDir(t), "docker.sock")
+				if err := errors.Join(os.Chmod(filepath.Dir(docker), 0o700), os.Symlink(docker, link)); err != nil {
+					t.Fatal(err)
+				}
+				docker = link
 			}
 			opts := Options{Routes: routes(), HTTPAddr: "127.0.0.1:0", DockerSocket: docker, AllUsers: test.allUsers}
 			_, socket := start(t, opts)
@@ -67,7 +79,7 @@ func TestLocalUsers(t *testing.T) {
 }
 
 // Only the processes of the socket's user are examined, including one whose files in /proc belong to root.
-func TestGroupHasSocket(t *testing.T) {
+func TestGroupsOfHolder(t *testing.T) {
 	testenv.NeedRoot(t)
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -107,7 +119,7 @@ func TestGroupHasSocket(t *testing.T) {
 		{"another user", "65003", "65005", inode, false},
 		{"another socket", "65003", "65002", "0", false},
 	} {
-		if got := groupHasSocket(test.gid, test.uid, test.inode); got != test.want {
+		if got := slices.Contains(groupsOfHolder(test.uid, test.inode), test.gid); got != test.want {
 			t.Errorf("%s: got %t, want %t", test.name, got, test.want)
 		}
 	}
