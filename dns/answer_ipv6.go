@@ -133,7 +133,8 @@ func (t *Table) findDerived(q *query, labels []byte) *node {
 		return nil
 	}
 
-	// Keep a PTR record only if its container is dual-stack at that address.
+	// Keep a PTR record only if its container is dual-stack at that address. Table.mayLearn reads the node's name.
+	q.scratchNode.name = n.name
 	for _, ptr := range n.entriesOf(miekg.TypePTR) {
 		isItsDualStackAddr := func(e entry) bool {
 			return e.host == ptr.host && e.owner == ptr.owner && e.data == string(addr[:]) && t.isDualStack(&e)

@@ -77,7 +77,7 @@ func BenchmarkShortName(b *testing.B) {
 			}
 			table := NewTable("weft.local", nil, records)
 			q := queryFrom("web", miekg.TypeA, inProject(front), back)
-			q.project = "shop"
+			q.project, q.ownSubnets, q.isolated = "shop", []netip.Prefix{front.Addr.Masked()}, true
 
 			var reply []byte
 			b.ReportAllocs()

@@ -111,7 +111,9 @@ func (w *replyWriter) appendBalanced(
 		data := entries[p.index].data
 		subnet, _ := t.subnetOf(&entries[p.index])
 		i := slices.IndexFunc(vips, func(v virtualIP) bool { return v.subnet == subnet })
-		if i >= 0 && slices.ContainsFunc(q.subnets, func(s netip.Prefix) bool { return s.Masked() == subnet }) {
+		// A shared network's virtual IP would also lead to the containers of other projects.
+		isMixed := q.contested && !slices.Contains(q.ownSubnets, subnet)
+		if i >= 0 && !isMixed && slices.ContainsFunc(q.subnets, func(s netip.Prefix) bool { return s.Masked() == subnet }) {
 			// All replicas of a service give the same virtual IP, which is written once.
 			data = vips[i].data
 			if slices.Contains(written, data) {
@@ -138,7 +140,7 @@ func cutTasks(name []byte) (rest []byte, ok bool) {
 // no records, two kinds of names are computed: the reverse names of containers' IPv6 addresses, and tasks.NAME, which
 // stands for the replicas of a load-balanced NAME. q.viaTasks reports the latter.
 func (t *Table) findQueryName(q *query, n *node) lookupResult {
-	q.viaTasks = false
+	q.viaTasks, q.viaNetwork, q.contested = false, false, false
 	result := t.findForClient(q, n)
 	if result.node != nil {
 		return result

@@ -7,11 +7,20 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
+// onBack returns the addresses of a client on the network back. An unconfined one is on weft too, or it would be
+// isolated.
+func onBack(confined bool) []netip.Prefix {
+	if confined {
+		return []netip.Prefix{back.Addr}
+	}
+	return []netip.Prefix{back.Addr, plain.Addr}
+}
+
 // While its own project's service is down, an exposed host must not get the address of another project's.
 func TestConfinedClientGetsOnlyReachableAddresses(t *testing.T) {
 	for _, confined := range []bool{false, true} {
 		s, addr := start(t, Options{
-			Subnets:  func(netip.Addr) []netip.Prefix { return []netip.Prefix{back.Addr} },
+			Subnets:  func(netip.Addr) []netip.Prefix { return onBack(confined) },
 			Confined: func(netip.Addr) bool { return confined },
 		})
 		s.SetTable(projects())
@@ -74,7 +83,7 @@ func TestConfinedClientGetsOnlyReachableSRVTargets(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, addr := start(t, Options{
-				Subnets:  func(netip.Addr) []netip.Prefix { return []netip.Prefix{back.Addr} },
+				Subnets:  func(netip.Addr) []netip.Prefix { return onBack(tc.confined) },
 				Confined: func(netip.Addr) bool { return tc.confined },
 			})
 			s.SetTable(table)

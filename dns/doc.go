@@ -12,6 +12,9 @@
 // the mesh domain, and then resolves only to addresses that the client can reach. [Table.WithIPv6] derives
 // the AAAA and PTR records of dual-stack containers from their A records.
 //
+// A container that is not in the default subnet gets only the records of its own networks (isolated.go), and a
+// Compose project's names are reserved for it (project_own.go). [Table.partForClient] applies both to every answer.
+//
 // # Forwarding
 //
 // Other names are answered from a cache or by upstream servers, using random IDs and ports and falling back

@@ -7,25 +7,61 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// setConfinement records in q how much of the table its client may see.
-func (s *Server) setConfinement(q *query, src netip.Addr) {
-	q.isolated = s.opts.Isolated != nil && s.opts.Isolated(src)
-	q.confined = q.isolated || s.opts.Confined(src)
-}
+// identify records in q what is known about a client of the listeners, and how much of the table it may see.
+func (s *Server) identify(t *Table, q *query, src netip.Addr) {
+	// q may be reused, and have the details of another client.
+	q.subnets, q.project, q.ownSubnets = s.opts.Subnets(src), "", nil
 
-// isolatedPart returns a copy of a node with only the records that an isolated client in these subnets may learn, or
-// nil if there are none. So a name that exists only for the sake of those below it, such as _tcp.db, is hidden too.
-func (t *Table) isolatedPart(n *node, subnets []netip.Prefix) *node {
-	part := &node{name: n.name}
-	for _, e := range n.entries {
-		if t.mayLearn(n, &e, subnets) {
-			part.entries = append(part.entries, e)
+	// With one mesh address, a client has no shared network beside its project's. With none, it may be a container that
+	// sends from its address on a bridge.
+	if len(q.subnets) != 1 {
+		if c := s.opts.Sender(src); c != nil {
+			q.project, q.ownSubnets = c.Project, c.ownSubnets()
+			if q.subnets == nil && t.isolates(c.Addrs) {
+				q.subnets = c.Addrs
+			}
 		}
 	}
-	if len(part.entries) == 0 {
+
+	// An exposed host is confined, but never isolated, whichever networks it has joined.
+	q.isolated = s.opts.Isolated != nil && s.opts.Isolated(src)
+	q.confined = q.isolated || (s.opts.Confined != nil && s.opts.Confined(src))
+	q.isolated = q.isolated || (!q.confined && t.isolates(q.subnets))
+}
+
+// isolates reports whether a container with these mesh addresses learns nothing of other networks. That is so if it has
+// some, and none is in the default subnet.
+func (t *Table) isolates(addrs []netip.Prefix) bool {
+	return len(addrs) > 0 && !slices.ContainsFunc(addrs, func(p netip.Prefix) bool {
+		return p.Bits() == t.defaultSubnet.Bits() && t.defaultSubnet.Contains(p.Addr())
+	})
+}
+
+// isolatedPart returns n with only the records that q's isolated client may learn, or nil if there are none. So a name
+// that exists only for the sake of those below it, such as _tcp.db, is hidden too.
+func (t *Table) isolatedPart(q *query, n *node) *node {
+	// This saves the copy for the common queries: if a name has a reachable address, Table.pick drops the others. It
+	// compares subnets only if the table has several.
+	wantsPicks := q.qtype == miekg.TypeA || (q.qtype == miekg.TypeAAAA && len(n.entriesOf(miekg.TypeAAAA)) == 0)
+	if wantsPicks && t.nonDefaultEntries > 0 {
+		for i := range n.entries {
+			e := &n.entries[i]
+			if e.rtype == miekg.TypeA && !t.isHidden(e) && t.reachability(e, q.subnets) == inSubnet {
+				return n
+			}
+		}
+	}
+
+	return n.without(func(e entry) bool { return t.isHidden(&e) || !t.mayLearn(n, &e, q.subnets) })
+}
+
+// without returns a copy of a node without some entries, or nil if none is left.
+func (n *node) without(drop func(entry) bool) *node {
+	entries := slices.DeleteFunc(slices.Clone(n.entries), drop)
+	if len(entries) == 0 {
 		return nil
 	}
-	return part
+	return &node{name: n.name, entries: entries}
 }
 
 // mayLearn reports whether e, a record of n, belongs to one of the subnets or to no network.

@@ -25,13 +25,16 @@ type query struct {
 	project      string         // its Compose project, if any
 	orderedAddrs []netip.Prefix // its addresses on Docker networks of the mesh, in Docker's order
 	bestSubnets  []netip.Prefix // set by selectBestSubnets
-	// confined and isolated are as in Options. An isolated client is also confined.
+	ownSubnets   []netip.Prefix // see Client.ownSubnets
+	// confined and isolated are as in Options.
 	confined, isolated bool
 	// networks are the client's Docker networks, if it is intercepted. hasLinks is set if any of them has links.
 	networks    []clientNetwork
 	hasLinks    bool
 	viaLink     bool // set by the lookup: the name has resolved as a link alias
 	viaTasks    bool // set by the lookup: the name has resolved as tasks.NAME
+	viaNetwork  bool // set by the lookup: the name has resolved on one network, as NAME.NETWORK or a link
+	contested   bool // set by the lookup: another project's records were withheld
 	scratchNode node // holds a filtered copy of a node: see Table.visiblePart
 	nameBuf     [maxName + 2]byte
 	pickBuf     [24]pickedEntry

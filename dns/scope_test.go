@@ -143,8 +143,8 @@ func TestShortNames(t *testing.T) {
 			"shop_front A":            fromUpstream,
 			"api A":                   fromUpstream,
 			"shop-db A":               fromUpstream,
-			"shop-db.weft.local A":    "10.40.2.2",
-			"shop-db.weft.internal A": "10.40.2.2",
+			"shop-db.weft.local A":    "NXDOMAIN",
+			"shop-db.weft.internal A": "NXDOMAIN",
 			"plain A":                 fromUpstream,
 			"old A":                   fromUpstream,
 			"vault A":                 fromUpstream,
@@ -170,6 +170,7 @@ func TestShortNames(t *testing.T) {
 		}},
 		{clientOn(other), map[string]string{"vault A": "10.40.3.2 secret.weft.local."}},
 		{clientOn(plain), map[string]string{"plain.weft A": "10.32.0.1", "web A": fromUpstream, "web.weft A": fromUpstream}},
+		{clientOn(front, plain), map[string]string{"shop-db.weft.local A": "10.40.2.2", "shop-db.weft.internal A": "10.40.2.2"}},
 		{clientOn(linked(back, "DB", "web")), map[string]string{"db A": "10.40.2.1", "db.back.net A": "10.40.2.1", "db.weft.local A": "10.40.2.2"}},
 		{clientOn(linked(back, "my.db", shopDBID)), map[string]string{"my.db A": "10.40.2.2"}},
 		{clientOn(linked(back, "web", "stopped")), map[string]string{"web A": fromUpstream}},
@@ -286,7 +287,7 @@ func TestInternalClients(t *testing.T) {
 	s, server := start(t, Options{
 		Upstream: []netip.AddrPort{up},
 		Forward:  map[string][]netip.AddrPort{"corp.example": {up}},
-		Internal: func(netip.Addr) bool { return true },
+		Sender:   func(netip.Addr) *Client { return &Client{Internal: true} },
 	})
 	s.SetTable(projects())
 	c := clientOn(back)

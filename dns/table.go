@@ -26,9 +26,10 @@ type Table struct {
 	defaultSubnet     netip.Prefix // the default subnet
 	hosts             *hostList
 	virtualIPs        VirtualIPs
-	ipv6              *ipv6View // nil: no records are derived
-	soaData           string    // RDATA
-	nsData            string    // RDATA
+	ipv6              *ipv6View    // nil: no records are derived
+	absent            *AbsentNames // may be nil
+	soaData           string       // RDATA
+	nsData            string       // RDATA
 }
 
 // node is one name, with its records as entries. It exists if it or a name below it (RFC 8020) has entries of hosts

@@ -144,8 +144,8 @@ func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr)
 		return b, false
 	}
 
-	q.maxReplySize, q.subnets = miekg.MaxMsgSize, s.opts.Subnets(src)
-	s.setConfinement(q, src)
+	q.maxReplySize = miekg.MaxMsgSize
+	s.identify(s.table.Load(), q, src)
 	return s.answerFromTable(b, q)
 }
 

@@ -56,3 +56,30 @@ func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
 	inspected = &dns.Client{Project: "shop"}
 	finds(onMesh, inspected)
 }
+
+func TestSenderIsKnownByEachAddress(t *testing.T) {
+	gwbridge, onMesh := netip.MustParseAddr("172.18.0.2"), pfx("10.40.0.2/24")
+	guest := &dns.Client{NetNS: "guest", Addrs: []netip.Prefix{onMesh}, Networks: []dns.Network{{Addr: pfx("172.20.0.2/24")}}}
+	// This container has given itself the guest's address.
+	impostor := &dns.Client{NetNS: "impostor"}
+
+	reads := 0
+	cs := clients{
+		list: func() map[string]*dns.Client { return map[string]*dns.Client{"guest": guest, "impostor": impostor} },
+		bridgeSource: func(netNS string) netip.Addr {
+			reads++
+			return map[string]netip.Addr{"guest": gwbridge, "impostor": onMesh.Addr()}[netNS]
+		},
+	}
+	cs.reloadDescriptions()
+	cs.reloadDescriptions()
+
+	for addr, want := range map[string]*dns.Client{"10.40.0.2": guest, "172.20.0.2": guest, "172.18.0.2": guest, "172.18.0.3": nil} {
+		if got := cs.sender(netip.MustParseAddr(addr)); got != want {
+			t.Errorf("at %s: got %+v, want %+v", addr, got, want)
+		}
+	}
+	if reads != 2 {
+		t.Errorf("the namespaces were entered %d times, want once each", reads)
+	}
+}

@@ -8,6 +8,7 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/dns/directory"
 	"weft/internal/prefixes"
 )
 
@@ -58,6 +59,15 @@ func (n *Names) Lookup(name string) ([]netip.Addr, error) {
 		return nil, api.NotFound("`weft status dns` lists the names", "no container is named %s", name)
 	}
 	return prefixes.Addrs(addrs), nil
+}
+
+// Withheld is [dns.Server.Withheld] for a name that may omit the domain.
+func (n *Names) Withheld(src netip.Addr, name string) (otherProjects []netip.Addr, isolated bool) {
+	fqdn, err := directory.Qualify(name, n.opts.Domain)
+	if n.dns == nil || err != nil {
+		return nil, false
+	}
+	return n.dns.Withheld(src, fqdn)
 }
 
 // nameEvent is one line of /names/watch: first a snapshot in Added, then changes. A change of health appears
