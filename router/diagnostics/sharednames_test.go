@@ -1,9 +1,12 @@
 package diagnostics
 
 import (
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
+
+	"weft/docker"
 )
 
 func TestAmbiguousNames(t *testing.T) {
@@ -45,5 +48,16 @@ func TestAmbiguousNames(t *testing.T) {
 		if got := strings.Join(ambiguousNames(networks, members, resolve), ", "); got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
+	}
+}
+
+func TestLoneReplicaMeansItsOwnProject(t *testing.T) {
+	self := docker.Container{Networks: []docker.Network{
+		{Addr: netip.MustParsePrefix("10.40.2.7/24")},
+		{Addr: netip.MustParsePrefix("10.40.1.7/24"), InProject: true},
+	}}
+	answer := []netip.Addr{netip.MustParseAddr("10.40.2.7"), netip.MustParseAddr("10.40.2.8")}
+	if got := fmt.Sprint(onProjectNetwork(self, answer)); got != "[10.40.1.7 10.40.2.8]" {
+		t.Errorf("got %s, want only its own address replaced", got)
 	}
 }

@@ -57,6 +57,7 @@ type assessment struct {
 
 	NoListener doctor.Result   `json:"NoListener,omitzero"` // see Explainer.missingListener
 	Lookups    []doctor.Result `json:"Lookups,omitempty"`   // see Explainer.judgeLookups
+	Withheld   []netip.Addr    `json:"Withheld,omitempty"`  // likewise
 
 	lacksDetails bool // the host was not queried, or has not answered
 }
@@ -146,7 +147,7 @@ func (ex *Explainer) judgeQuery(ctx context.Context, p access.Plan, q query) ass
 	v := judgeRules(p, q)
 	// A query with a name asks only how the sources resolve it.
 	if q.Name != "" {
-		v.Lookups = ex.judgeLookups(ctx, p, q)
+		v.Lookups, v.Withheld = ex.judgeLookups(ctx, p, q)
 		return v
 	}
 
