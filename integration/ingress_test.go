@@ -164,6 +164,7 @@ func installIngress(t *testing.T, hs []*netlab.Host, bin string) *tls.Config {
 	files["test.yaml"] = fmt.Sprintf(`services:
   traefik:
     image: busybox
+    labels: {org.opencontainers.image.title: Traefik} # as in Traefik's image
     command: /opt/traefik
     volumes: ["%[1]s:/opt:ro", "%[2]s:%[2]s:ro"]
     stop_grace_period: 0s

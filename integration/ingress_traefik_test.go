@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -38,9 +39,11 @@ func TestTraefikProviders(t *testing.T) {
 	bin := condaBin(t, "traefik")
 	hs := catalogHosts(t, newLab(t), "host1", "host2")
 	local, remote := hs[0], hs[1]
-	startTraefik(t, local, bin, "--providers.docker.exposedByDefault=false")
-	startTraefik(t, remote, bin, "--providers.consulCatalog.endpoint.address=169.254.53.1:8500",
-		"--providers.consulCatalog.refreshInterval=1s", "--providers.consulCatalog.exposedByDefault=true")
+	const otherImage = "org.opencontainers.image.title=proxy"
+	fromCatalog := []string{"--providers.consulCatalog.endpoint.address=169.254.53.1:8500",
+		"--providers.consulCatalog.refreshInterval=1s", "--providers.consulCatalog.exposedByDefault=true"}
+	startTraefik(t, local, bin, otherImage, "--providers.docker.exposedByDefault=false")
+	startTraefik(t, remote, bin, otherImage, fromCatalog...)
 
 	if err := local.WriteFile("/run/compose.yaml", []byte(traefikProject), 0o644); err != nil {
 		t.Fatal(err)
@@ -101,7 +104,20 @@ func TestTraefikProviders(t *testing.T) {
 			eventually(t, 2*time.Minute, "Traefik on "+h.Name()+" "+when, func() error { return traefikAnswers(h, want) })
 		}
 	}
-	routesAlike("routes all containers", local, remote)
+	routesAlike("routes all containers", local)
+
+	// Without the label of its image, Traefik serves no route, rather than one without its password.
+	eventually(t, time.Minute, "Traefik gets no labels", func() error {
+		return errors.Join(
+			hasParts(do(t, remote, "status"), "container traefik queries the catalog as Traefik does", "weft.catalog=labels"),
+			traefikAnswers(remote, map[string]string{"shop.test": "404", "gate": "404", "plain-shop": "404", "files": "404"}))
+	})
+	docker(t, remote, "rm", "-f", "traefik")
+	startTraefik(t, remote, bin, "weft.catalog=labels", fromCatalog...)
+	routesAlike("routes all containers", remote)
+	if status := do(t, remote, "status"); strings.Contains(status, "weft.catalog") {
+		t.Errorf("the notice remains after its hint was followed:\n%s", status)
+	}
 
 	// At startup, the router must notice that the sidecar has stopped.
 	endRouter(t, local, syscall.SIGTERM)
@@ -126,11 +142,12 @@ func TestTraefikProviders(t *testing.T) {
 }
 
 // startTraefik starts Traefik in a container of that name, with one provider.
-func startTraefik(t *testing.T, h *netlab.Host, bin string, provider ...string) {
+func startTraefik(t *testing.T, h *netlab.Host, bin, label string, provider ...string) {
 	t.Helper()
 	loader := elfInterpreter(t, bin+"/traefik")
 	docker(t, h, append([]string{
 		"run", "-d", "--name", "traefik", "--network", "weft", "--stop-timeout", "0", "--label", "traefik.enable=false",
+		"--label", label,
 		"-v", bin + ":/opt:ro", "-v", loader + ":" + loader + ":ro", "-v", "/var/run/docker.sock:/var/run/docker.sock",
 		"busybox", "/opt/traefik", "--global.checkNewVersion=false", "--global.sendAnonymousUsage=false",
 		"--entryPoints.web.address=:80", "--providers.providersThrottleDuration=100ms",

@@ -67,6 +67,8 @@ var (
 	// Nothing has stopped yet.
 	NoticeLimitNear      = declare("limit-near", Warning)
 	NoticeRingNearlyFull = declare("ring-nearly-full", Warning, Refusal)
+	// The client may be another program than Traefik.
+	NoticeCatalogWithheld = declare("catalog-labels-withheld", Warning)
 	// Clients still get the public answers, and the target's host may be off on purpose.
 	NoticeRewriteUnused = declare("dns-rewrite-unused", Warning)
 	// All hosts may have the same setting, or use no default network.

@@ -21,6 +21,11 @@ const (
 	// LabelCopy marks a Compose service as a replica, or as having state. Package copies gives it its meaning.
 	LabelCopy = "weft.copy"
 
+	// LabelCatalog, with the value "labels", lets a workload read Traefik labels from the catalog.
+	LabelCatalog = "weft.catalog"
+	// labelImageTitle has the same effect with the value "Traefik", which Traefik's image sets.
+	labelImageTitle = "org.opencontainers.image.title"
+
 	// LabelService declares a container's services: SERVICE[/PROTO][=PORT],…, where SERVICE is an RFC 6335 name.
 	LabelService = "weft.service"
 	// LabelPort is the default PORT of those services. Without it, they have the lowest exposed port.
@@ -50,6 +55,11 @@ func CopyRole(labels map[string]string) string {
 	return ""
 }
 
+// ReadsTraefikLabels reports whether a workload with these labels may read the Traefik labels of others.
+func ReadsTraefikLabels(labels map[string]string) bool {
+	return labels[LabelCatalog] == "labels" || labels[labelImageTitle] == "Traefik"
+}
+
 type label struct {
 	name         string
 	undocumented bool // weft sets it itself, so messages do not list it
@@ -61,6 +71,7 @@ var labels = []label{
 	{name: LabelAudit},
 	{name: LabelBalance},
 	{name: LabelAffinity},
+	{name: LabelCatalog},
 	{name: LabelCopy},
 	{name: LabelService},
 	{name: LabelPort},
@@ -86,7 +97,8 @@ func isOwnLabel(key string) bool {
 
 // IsLabel reports whether weft reads or publishes a label.
 func IsLabel(key string) bool {
-	return isOwnLabel(key) || strings.HasPrefix(key, "traefik.") || strings.HasPrefix(key, "com.docker.compose.")
+	return isOwnLabel(key) || key == labelImageTitle ||
+		strings.HasPrefix(key, "traefik.") || strings.HasPrefix(key, "com.docker.compose.")
 }
 
 // CheckLabel returns an error for a label that is evidently meant for weft, but that weft does not know. The error

@@ -2,7 +2,8 @@
 // Traefik, Prometheus and consul-template can discover them. It has no registration, key-value store or ACLs.
 //
 // A client is a local container, identified by its source address, and sees only the services in its own
-// subnets. Tags may hold secrets, so nothing here logs them.
+// subnets. Traefik labels may hold secrets, so only a client with [Client.ReadsLabels] gets them, and nothing here logs
+// them.
 //
 // Traefik must route a container as its Docker provider would, or not at all: see traefik.go and newView. That provider
 // calls the service web of the project shop web-shop, which keeps two projects that both have a web separate:
@@ -14,7 +15,7 @@
 //
 // Responses are a pure function of a [State] and the DNS records. [Catalog.Invalidate] marks both as stale, and the
 // next request reads them again, so a catalog without clients costs nothing. One counter, which starts at the clock and
-// is incremented when either changes, is the index of all blocking queries. A query for a single service keeps
+// increases when either changes, is the index of all blocking queries. A query for a single service keeps
 // blocking until its own response changes.
 package catalog
 
@@ -79,10 +80,21 @@ type Options struct {
 	State func() State // the catalog keeps the result, which must not change
 	// Directory resolves the names that are not those of catalog entries.
 	Directory func() directory.Directory
-	// Subnets returns the sorted subnets of the local container with that address, or none.
-	Subnets func(netip.Addr) []netip.Prefix
-	Log     *slog.Logger
+	// Client describes the local container with that address. It returns the zero value if there is none.
+	Client func(netip.Addr) Client
+	Log    *slog.Logger
 }
+
+// Client is a local container that queries the catalog.
+type Client struct {
+	Name        string
+	Subnets     []netip.Prefix // sorted
+	ReadsLabels bool           // it gets Traefik labels
+	Pending     bool           // its own labels may not be known yet
+}
+
+// viewKey is the same for all clients that see the same.
+func (c Client) viewKey() string { return fmt.Sprint(c.Subnets, c.ReadsLabels) }
 
 // Catalog is the HTTP handler and server. It is safe for concurrent use.
 type Catalog struct {
@@ -94,12 +106,13 @@ type Catalog struct {
 
 	blockedQueries    atomic.Int64
 	requests, refused atomic.Uint64
+	traefiks          sync.Map // container names by address: see noteTraefik
 
 	mu        sync.Mutex // guards the fields below
 	index     uint64
 	state     State
 	directory directory.Directory // as of state
-	views     map[string]*view    // of state, by the client's subnets
+	views     map[string]*view    // of state, by Client.viewKey
 }
 
 // New returns a catalog. It starts nothing.
@@ -130,9 +143,9 @@ func (c *Catalog) Report() *report.Catalog {
 	}
 }
 
-// currentView returns the index of blocking queries, and the view for clients in these subnets. After Invalidate, it
+// currentView returns the index of blocking queries, and the client's view. After Invalidate, it
 // first reads the state again.
-func (c *Catalog) currentView(subnets []netip.Prefix) (uint64, *view) {
+func (c *Catalog) currentView(client Client) (uint64, *view) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -142,17 +155,21 @@ func (c *Catalog) currentView(subnets []netip.Prefix) (uint64, *view) {
 		sameNames := sameRecords(c.directory.Table, names.Table) &&
 			slices.Equal(c.directory.Networks.All(), names.Networks.All())
 		if !sameNames || !reflect.DeepEqual(state, c.state) {
-			c.state, c.index = state, c.index+1
+			c.state, c.index = state, c.index+2
 			clear(c.views)
 		}
 		c.directory = names
 	}
 
-	// Clients in the same subnets share a view.
-	key := fmt.Sprint(subnets)
+	key := client.viewKey()
 	if c.views[key] == nil {
-		c.views[key] = newView(c.state, subnets)
+		c.views[key] = newView(c.state, client)
 		c.views[key].directory = c.directory
+	}
+
+	// A watching Traefik ignores a response with the index that it knows, so gaining the labels must change the index.
+	if client.ReadsLabels {
+		return c.index + 1, c.views[key]
 	}
 	return c.index, c.views[key]
 }

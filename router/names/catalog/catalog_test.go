@@ -33,9 +33,10 @@ var shop, blog = netip.MustParsePrefix("10.33.1.0/24"), netip.MustParsePrefix("1
 // fixture is a catalog whose state a test can change.
 type fixture struct {
 	*Catalog
-	mu       sync.Mutex // guards the fields below
-	apiState string
-	subnets  map[string][]netip.Prefix
+	mu            sync.Mutex // guards the fields below
+	apiState      string
+	subnets       map[string][]netip.Prefix
+	withoutLabels string // the one client that may not read labels
 }
 
 func newFixture() *fixture {
@@ -47,7 +48,7 @@ func newFixture() *fixture {
 		Node:      "host1",
 		State:     f.state,
 		Directory: testDirectory,
-		Subnets:   f.subnetsOf,
+		Client:    f.clientAt,
 		Log:       slog.New(slog.DiscardHandler),
 	})
 	return f
@@ -75,10 +76,13 @@ func (f *fixture) change(edit func()) {
 	synctest.Wait()
 }
 
-func (f *fixture) subnetsOf(a netip.Addr) []netip.Prefix {
+func (f *fixture) clientAt(a netip.Addr) Client {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.subnets[a.String()]
+	if f.subnets[a.String()] == nil {
+		return Client{}
+	}
+	return Client{Name: "client", Subnets: f.subnets[a.String()], ReadsLabels: a.String() != f.withoutLabels}
 }
 
 func (f *fixture) state() State {

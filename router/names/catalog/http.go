@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"net/url"
 	"reflect"
-	"slices"
 	"strconv"
 	"time"
 
@@ -139,6 +138,10 @@ func (c *Catalog) respond(w http.ResponseWriter, r *http.Request, compute bodyFu
 
 	// A parse error leaves the invalid address, which no container has.
 	client, _ := netip.ParseAddrPort(r.RemoteAddr)
+	if looksLikeTraefik(r) {
+		c.noteTraefik(r.Context(), client.Addr())
+	}
+
 	// The server's write timeout would end a blocking query, so extend it for the wait and restart it afterwards.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(q.waitTime + writeTimeout))
 	name := r.PathValue("name")
@@ -177,8 +180,8 @@ func (c *Catalog) awaitView(
 	ctx context.Context, client netip.AddrPort, q query, concernsQuery func(before, after *view) bool,
 ) (uint64, *view, error) {
 	// The client's subnets decide what it may see, and only local containers have any.
-	subnets := c.opts.Subnets(client.Addr())
-	if len(subnets) == 0 {
+	container := c.opts.Client(client.Addr())
+	if len(container.Subnets) == 0 {
 		return 0, nil, &api.Error{
 			Msg:        fmt.Sprintf("%v is not the mesh address of a container on this host", client.Addr()),
 			HintText:   "query the catalog from a container on a weft network",
@@ -188,7 +191,7 @@ func (c *Catalog) awaitView(
 
 	// Take the channel before the view, so that a change in between is not missed.
 	changed := c.changed.Next()
-	index, v := c.currentView(subnets)
+	index, v := c.currentView(container)
 	if index != q.knownIndex {
 		return index, v, nil
 	}
@@ -208,14 +211,15 @@ func (c *Catalog) awaitView(
 
 	ctx, cancel := context.WithTimeout(ctx, q.waitTime)
 	defer cancel()
-	// The client may join or leave a network while it waits. That is checked whenever the loop wakes up.
-	hasMoved := func() bool { return !slices.Equal(subnets, c.opts.Subnets(client.Addr())) }
+	// The client may join or leave a network while it waits, or gain or lose the labels with a sidecar. That is checked
+	// whenever the loop wakes up.
+	hasMoved := func() bool { return container.viewKey() != c.opts.Client(client.Addr()).viewKey() }
 	for ctx.Err() == nil && !hasMoved() {
 		select {
 		case <-changed:
 			changed = c.changed.Next()
 			before := v
-			if index, v = c.currentView(subnets); v != before && concernsQuery(before, v) {
+			if index, v = c.currentView(container); v != before && concernsQuery(before, v) {
 				cancel() // ends the loop
 			}
 		case <-ctx.Done():
@@ -223,7 +227,7 @@ func (c *Catalog) awaitView(
 	}
 
 	if hasMoved() {
-		// The view is for the old subnets, so start over. The empty query knows the index 0, which the catalog never
+		// The view is no longer the client's, so start over. The empty query knows the index 0, which the catalog never
 		// has. So that call returns immediately, and needs no callback.
 		return c.awaitView(ctx, client, query{}, nil)
 	}

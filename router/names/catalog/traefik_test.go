@@ -66,7 +66,7 @@ func stateOf(containers ...container) State {
 
 // served returns a line for each instance of the listed services, with abbreviated tags.
 func served(s State) (lines []string) {
-	v := newView(s, []netip.Prefix{shop})
+	v := newView(s, Client{Subnets: []netip.Prefix{shop}, ReadsLabels: true})
 	short := strings.NewReplacer("traefik.", "", "http.", "", "loadbalancer.server.", "")
 	for _, name := range slices.Sorted(maps.Keys(v.listedTags)) {
 		for _, i := range firstPerReplica(v.instancesByName[name]) {
@@ -135,7 +135,7 @@ func TestTraefikTags(t *testing.T) {
 
 // Traefik skips a whole service whose tags disable it.
 func TestEnabledServiceIsNotListedAsDisabled(t *testing.T) {
-	v := newView(stateOf(plain("1", "web", "enable=true"), plain("2", "web", "-")), []netip.Prefix{shop})
+	v := newView(stateOf(plain("1", "web", "enable=true"), plain("2", "web", "-")), Client{Subnets: []netip.Prefix{shop}, ReadsLabels: true})
 	if got := v.listedTags["web"]; !slices.Equal(got, []string{tagEnabled}) {
 		t.Errorf("tags of the service: %v", got)
 	}
@@ -149,7 +149,7 @@ func TestContainerOnSeveralNetworks(t *testing.T) {
 	s.Services = append(s.Services, inBlog)
 
 	for name, subnets := range map[string][]netip.Prefix{"name": {blog}, "private": {shop, blog}} {
-		got := firstPerReplica(newView(s, subnets).instancesByName[name])
+		got := firstPerReplica(newView(s, Client{Subnets: subnets, ReadsLabels: true}).instancesByName[name])
 		if len(got) != 1 || !slices.Contains(got[0].tags, tagEnabled) || !blog.Contains(got[0].Address) {
 			t.Errorf("from %v, %s has the instances %+v", subnets, name, got)
 		}
@@ -193,7 +193,7 @@ func TestNoRouterLosesItsMiddlewares(t *testing.T) {
 			}[random.IntN(5)])
 		}
 
-		for name, instances := range newView(stateOf(all...), []netip.Prefix{shop}).instancesByName {
+		for name, instances := range newView(stateOf(all...), Client{Subnets: []netip.Prefix{shop}, ReadsLabels: true}).instancesByName {
 			for _, i := range instances {
 				ls := parseLabels(i.tags)
 				protected := slices.DeleteFunc(ls.routersOf("http"), func(r object) bool {

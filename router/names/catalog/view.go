@@ -20,13 +20,14 @@ const (
 	anyState = "any"
 )
 
-// view is the catalog for clients in one set of subnets. It is immutable.
+// view is the catalog for the clients with one Client.viewKey. It is immutable.
 type view struct {
 	subnets   []netip.Prefix
 	directory directory.Directory // as of the same index
 	// instancesByName has an element for each network of a replica, by every name. The preferred network comes first.
 	instancesByName map[string][]instance
 	listedTags      map[string][]string // the tags of the main services, and of those with Traefik labels
+	withholdsLabels bool                // some container has Traefik labels that these clients may not read
 }
 
 // instance is a replica of one service, on one network.
@@ -41,10 +42,10 @@ type instance struct {
 
 func (i instance) key() containerKey { return containerKey{i.Host, i.ID()} }
 
-// newView builds the catalog that clients in these subnets see: the instances of each name, with tags and health.
-func newView(s State, subnets []netip.Prefix) *view {
-	v := &view{subnets: subnets, instancesByName: map[string][]instance{}, listedTags: map[string][]string{}}
-	visible := visibleServices(s, subnets)
+// newView builds the catalog that a client sees: the instances of each name, with tags and health.
+func newView(s State, client Client) *view {
+	v := &view{subnets: client.Subnets, instancesByName: map[string][]instance{}, listedTags: map[string][]string{}}
+	visible := visibleServices(s, client.Subnets)
 	// A container has several names, but only the main services are listed. The other names can still be queried. The
 	// tags of the listed ones are filled in at the end.
 	isWildcard := func(s report.Service) bool { return strings.HasPrefix(s.Name, wildcardMark) }
@@ -68,7 +69,7 @@ func newView(s State, subnets []netip.Prefix) *view {
 			byContainer[inst.key()] = append(byContainer[inst.key()], inst)
 		}
 	}
-	v.addLabels(labelled, byContainer)
+	v.addLabels(labelled, byContainer, client.ReadsLabels)
 
 	for name, instances := range v.instancesByName {
 		setStatus(instances)
@@ -85,8 +86,9 @@ func (i *instance) disableTraefik() {
 }
 
 // addLabels tags the instances of the visible containers with their Traefik labels, and lists the catalog entries that
-// carry them. all has the labelled containers of the whole mesh, and byContainer the instances in this view.
-func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]instance) {
+// carry them. all has the labelled containers of the whole mesh, and byContainer the instances in this view. Unless
+// the clients may read labels, the same entries are listed, but disabled: a route must never lack its middlewares.
+func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]instance, readsLabels bool) {
 	// Containers that these clients cannot see must not affect the names of the others.
 	instancesOf := map[*routedContainer][]instance{}
 	all = slices.DeleteFunc(all, func(c *routedContainer) bool {
@@ -120,6 +122,10 @@ func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]
 			})
 			for _, i := range instancesOf[c] {
 				i.serviceName, i.tags = name, sortedSet(i.Text, tags)
+				if !readsLabels {
+					i.tags, v.withholdsLabels = i.Text, true
+					i.disableTraefik()
+				}
 				v.instancesByName[name] = append(v.instancesByName[name], i)
 			}
 		}
