@@ -55,7 +55,8 @@ func (t *Tracker) Promote(
 		}
 		if len(live) > 0 {
 			errs = append(errs, api.Conflict(
-				"stop it there first, and bring its latest data to this host; or add --force to take its name anyway",
+				"stop it there first, and bring its latest data to this host; if that host has just failed, retry in "+
+					"15 seconds; or add --force to take its name anyway",
 				"the service %s is running on %s", claim.Service, hostsOf(live)))
 		}
 
