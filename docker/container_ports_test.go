@@ -2,6 +2,7 @@ package docker
 
 import (
 	"encoding/json"
+	"net/netip"
 	"slices"
 	"testing"
 
@@ -9,14 +10,15 @@ import (
 )
 
 func TestRequestedPorts(t *testing.T) {
-	const bindings = `"PortBindings":{"80/tcp":[{"HostPort":"8080"}],"53/udp":[{}]}`
+	const bindings = `"PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"8080"}],"53/udp":[{}]}`
+	dns, web := Binding{Proto: 17, Port: 53}, Binding{6, 80, netip.MustParseAddr("127.0.0.1")}
 	for _, c := range []struct {
 		name, hostConfig string
-		want             []Port
+		want             []Binding
 	}{
 		{"only exposed", "", nil},
-		{"-p", bindings, []Port{{53, "udp"}, {80, "tcp"}}},
-		{"-p and -P", bindings + `,"PublishAllPorts":true`, []Port{{53, "udp"}, {80, "tcp"}, {443, "tcp"}}},
+		{"-p", bindings, []Binding{dns, web}},
+		{"-p and -P", bindings + `,"PublishAllPorts":true`, []Binding{dns, web, {Proto: 6, Port: 443}}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var r client.ContainerInspectResult

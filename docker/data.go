@@ -68,10 +68,15 @@ func (p *pathProbe) wait() error {
 	}
 }
 
-// openDirectory implements pathProbes.open for the paths that Docker sees. weft's own view differs in its container and
-// in systemd's sandbox.
+// daemonRoot returns the path of Docker's root directory. weft's own view of the files differs in its container and in
+// systemd's sandbox.
+func (c *Client) daemonRoot() string {
+	return "/proc/" + cmp.Or(c.activation.daemonPID(), "1") + "/root"
+}
+
+// openDirectory implements pathProbes.open for the paths that Docker sees.
 func (c *Client) openDirectory(source string) error {
-	root, err := unix.Open("/proc/"+cmp.Or(c.activation.daemonPID(), "1")+"/root", unix.O_PATH|unix.O_CLOEXEC, 0)
+	root, err := unix.Open(c.daemonRoot(), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}

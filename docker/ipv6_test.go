@@ -2,7 +2,6 @@ package docker
 
 import (
 	"encoding/json"
-	"slices"
 	"testing"
 
 	"github.com/moby/moby/client"
@@ -26,14 +25,5 @@ func TestIPv6Settings(t *testing.T) {
 		if got := inspect(`{"HostConfig":{"Sysctls":{` + sysctl + `}}}`).NoIPv6; got != want {
 			t.Errorf("with %s, NoIPv6 is %v", sysctl, got)
 		}
-	}
-
-	got := inspect(`{"NetworkSettings":{"Ports":{
-		"25/tcp":[{"HostIp":"0.0.0.0","HostPort":"2525"},{"HostIp":"::","HostPort":"2525"}],
-		"53/udp":[{"HostIp":"2001:db8::1","HostPort":"53"}],
-		"80/tcp":[{"HostIp":"0.0.0.0","HostPort":"80"},{"HostIp":"::1","HostPort":"80"}],
-		"81/tcp":null}}}`).PublishedIPv6
-	if want := []Port{{53, "udp"}, {2525, "tcp"}}; !slices.Equal(got, want) {
-		t.Errorf("PublishedIPv6 = %v, want %v", got, want)
 	}
 }

@@ -23,16 +23,3 @@ func (c *Client) NameAndLabels(ctx context.Context, id string) (name string, lab
 	}
 	return "", nil, fmt.Errorf("list container %.12s: %w", id, ErrNotFound)
 }
-
-// LabelsOfNew returns the labels of the container with that name, if it has never run. It does not block while that
-// container starts. found is also false if Docker does not respond.
-func (c *Client) LabelsOfNew(ctx context.Context, name string) (labels map[string]string, found bool) {
-	filters := make(client.Filters).Add("status", "created")
-	listed, _ := c.listContainers(ctx, client.ContainerListOptions{All: true, Filters: filters})
-	for _, s := range listed {
-		if listedContainer(s).Name == name {
-			labels, found = s.Labels, true
-		}
-	}
-	return labels, found
-}

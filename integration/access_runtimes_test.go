@@ -127,8 +127,8 @@ func TestRulesOnANetworkFailTheStart(t *testing.T) {
 	docker(t, h, "network", "create", "--driver", "weft", "--ipam-driver", "weft", "--label", "weft.allow=api:80", "back")
 	docker(t, h, "run", "--rm", "--network", "back", "--label", "weft.allow=api:80", "busybox", "true")
 
-	_, stderr, err := h.Run("docker", "run", "--rm", "--network", "back", "busybox", "true")
-	if err == nil || !strings.Contains(stderr, "would leave this container open") {
-		t.Errorf("a container without rules: %v, want a refusal:\n%s", err, stderr)
-	}
+	startIsRefused(t, h, "--network back", "", "would leave this container open")
+	// On an internal network, Docker passes the ports to the driver only in Join.
+	docker(t, h, "network", "create", "--driver", "weft", "--ipam-driver", "weft", "--internal", "data")
+	startIsRefused(t, h, "--label weft.allow=api:80 -p 8080:80", "data", "port 80/tcp bypasses its access rules")
 }

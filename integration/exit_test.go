@@ -62,15 +62,19 @@ func TestExitNode(t *testing.T) {
 
 	hintFor(t, home, "weft doctor", "container smtp has an exit node, but cannot resolve", "--dns")
 	sh(t, home, "docker network connect bridge smtp")
-	hintFor(t, home, "weft doctor", "container smtp has another default route", "only to internal")
+	hintFor(t, home, "weft doctor", "container smtp: the network bridge is not internal", "only to internal")
 	sh(t, home, "docker rm -f smtp; "+run+"-d --name smtp --dns "+exitTarget+" busybox sleep 3600")
-	stopsReporting(t, home, "weft status", "container smtp has")
+	stopsReporting(t, home, "weft status", "container smtp")
+
+	hintFor(t, home, "docker create --name both --network mail busybox true && docker network connect bridge both && "+
+		"docker start both", "would bypass the exit node of mail", "weft.exit=bypass")
+	sh(t, home, "docker rm both")
 
 	// A network that is not internal is refused, whether it exists before or after the consent.
 	hintFor(t, home, "weft set --accept-exit=mail,weft", "network weft is not internal", "--internal")
 	do(t, home, "set", "--accept-exit=mail,late")
 	sh(t, home, "docker network create -d weft --ipam-driver weft late")
-	hintFor(t, home, "docker run --rm --network late busybox true", "network late is not internal", "--internal")
+	hintFor(t, home, "docker run --rm --network late busybox true", "network late is not internal", "only to internal")
 	do(t, home, "set", "--accept-exit=late,mail", "--log-level=info")
 	sh(t, home, "docker network rm late")
 	do(t, home, "set", "--accept-exit=mail")

@@ -82,9 +82,9 @@ func TestGuideExitBehindProxy(t *testing.T) {
 	})
 
 	t.Run("hint for a proxy on the network of the exit", func(t *testing.T) {
-		const problem = "has another default route"
+		const problem = "would bypass the exit node"
 		on(t, home, "docker network connect outbound "+proxy)
-		hintFor(t, l.home, "weft doctor", problem, "take it off")
+		hintFor(t, l.home, "weft doctor", problem, "weft.exit=bypass")
 
 		on(t, home, "docker network disconnect outbound "+proxy)
 		stopsReporting(t, l.home, "weft doctor", problem)

@@ -322,10 +322,15 @@ func testIPv6Egress(t *testing.T, h, outside *netlab.Host) {
 	}
 	docker(t, h, "rm", "-f", "ipv4")
 
-	docker(t, h, "run", "-d", "--name", "out", "--stop-timeout", "0", "--network", "shop_default",
-		"-p", "2525:80", "-p", "0.0.0.0:2526:80", "busybox", "httpd", "-f", "-vv")
+	const relay = "docker run --rm --network shop_default -p 2527:25 busybox true"
+	hintFor(t, h, relay, "IPv6 clients of its published port 25/tcp", "enable IPv6 on docker_gwbridge")
+
+	// An existing container is admitted.
+	docker(t, h, "run", "-d", "--name", "out", "--stop-timeout", "0",
+		"-p", "2525:80", "-p", "0.0.0.0:2526:81", "busybox", "httpd", "-f", "-vv")
+	sh(t, h, "docker stop out; docker network disconnect bridge out; docker network connect shop_default out; docker start out")
 	published := inspect(t, h, "out")
-	const hidden = "container out sees IPv6 clients of the published port 2525/tcp with"
+	const hidden = "container out: IPv6 clients of its published port 80/tcp appear with"
 	answers(t, h, hidden, weft, "status")
 	if out, err := outputOf(h, "weft doctor"); err == nil || !strings.Contains(unwrapped(out), hidden) {
 		t.Errorf("doctor does not fail with %q: %v\n%s", hidden, err, out)
@@ -340,6 +345,7 @@ func testIPv6Egress(t *testing.T, h, outside *netlab.Host) {
 	stopsReporting(t, h, "weft doctor", "over IPv4 only")
 	answers(t, published, "^outside$", httpGet(server)...)
 	stopsReporting(t, h, "weft doctor", hidden)
+	sh(t, h, relay)
 	answers(t, outside, "404", "sh", "-c", "busybox timeout 10 busybox wget -O- http://[2001:db8:48::1]:2525/ 2>&1; true")
 	answers(t, h, `\[2001:db8:48::3\]`, "sh", "-c", "docker logs out 2>&1")
 }

@@ -37,6 +37,7 @@ const (
 	NoticePortAmbiguous      NoticeCode = "port-ambiguous"
 	NoticeRefusedByMember    NoticeCode = "refused-by-member"
 	NoticeRouteDown          NoticeCode = "route-down"
+	NoticeRulesBypassed      NoticeCode = "rules-bypassed"
 	NoticeRuntimeCallFailed  NoticeCode = "runtime-call-failed"
 	NoticeSettingUnavailable NoticeCode = "setting-unavailable"
 	NoticeStateCorrupt       NoticeCode = "state-corrupt"
@@ -69,6 +70,8 @@ var (
 	NoticeRingNearlyFull = declare("ring-nearly-full", Warning, Refusal)
 	// The client may be another program than Traefik.
 	NoticeCatalogWithheld = declare("catalog-labels-withheld", Warning)
+	// The container is stopped.
+	NoticeReplacementRefused = declare("replacement-refused", Warning)
 	// Clients still get the public answers, and the target's host may be off on purpose.
 	NoticeRewriteUnused = declare("dns-rewrite-unused", Warning)
 	// All hosts may have the same setting, or use no default network.

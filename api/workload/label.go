@@ -20,6 +20,8 @@ const (
 
 	// LabelCopy marks a Compose service as a replica, or as having state. Package copies gives it its meaning.
 	LabelCopy = "weft.copy"
+	// LabelExit, with the value ExitBypass, admits a container that is on the network of an exit node without using it.
+	LabelExit = "weft.exit"
 
 	// LabelCatalog, with the value "labels", lets a workload read Traefik labels from the catalog.
 	LabelCatalog = "weft.catalog"
@@ -40,6 +42,14 @@ const (
 	// hostname, because images committed from the container inherit the label.
 	LabelHostname = "weft.hostname"
 )
+
+// ExitBypass is the only value of LabelExit.
+const ExitBypass = "bypass"
+
+// PublishedPorts is a key that the netavark plugin adds to Request.Labels. It lists the ports that Podman publishes
+// through a bridge on other addresses than loopback, as in "80/tcp 53/udp". A field would make the request fail while
+// the router is older than the plugin.
+const PublishedPorts = "podman.published"
 
 // The values of LabelCopy.
 const (
@@ -73,6 +83,7 @@ var labels = []label{
 	{name: LabelAffinity},
 	{name: LabelCatalog},
 	{name: LabelCopy},
+	{name: LabelExit},
 	{name: LabelService},
 	{name: LabelPort},
 	{name: LabelText},

@@ -2,7 +2,7 @@ package guards
 
 const anyPacket = "nft.Match{}" // as row.with: a match without a condition
 
-// The promises of an exit node.
+// The promises of an exit node, and the refusals of what would bypass it or the access rules.
 var exitGroups = []group{
 	{"exit", "host", []row{
 		{"private-addresses", "Destinations", "notPublic", "nil", "TestExitLeadsOnlyToPublicAddresses"},
@@ -21,6 +21,12 @@ var exitGroups = []group{
 		{"own-address", "withRoutes", `nft.NewRule("no other service…`, noRule, "TestExitNodeIsClosed"},
 		{"dns-only-through-exit", "DialThroughExit", "slices.ContainsFunc(routes, isExit)", "true", "TestDialThroughExit"},
 		{"other-interfaces", "findExits", "r.Prefix != Internet", "true", "TestExitNodeOpensOnlyItsUplink"},
+	}},
+	{"bypass", "router/attach", []row{
+		{"second-network", "bypasses", `s.outerNetwork != ""`, "false", "TestBypassesAreRefused"},
+		{"published-port", "bypasses", "ports != nil", "false", "TestBypassesAreRefused"},
+		{"opening-rule", "bypassingPorts", "r.Net.Bits() != 0", "false", "TestBypassesAreRefused"},
+		{"before-join", "checkStart", "d.checkSetup(ctx, c, ports)", "error(nil)", "TestRefusalComesBeforeAnAddress"},
 	}},
 	{"exit-plan", "router/subnetroutes", []row{
 		{"no-consent", "exitRefusal", "len(pl.exit.served) == 0", "false", "TestExitNeedsItsOwnConsent"},

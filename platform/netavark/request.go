@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -71,7 +72,30 @@ func (p Plugin) buildRequest(
 		}
 	}
 	req.AddLabels(optionOverrides)
+
+	// The router knows whether the container has access rules, which these ports would bypass.
+	if ports := publicPorts(e.Ports); ports != nil && warn == nil {
+		if req.Labels == nil {
+			req.Labels = map[string]string{}
+		}
+		req.Labels[workload.PublishedPorts] = strings.Join(ports, " ")
+	}
 	return req, warn, nil
+}
+
+// publicPorts returns up to workload.MaxPorts of the container's ports that are published elsewhere than on loopback.
+func publicPorts(mappings []portMapping) (ports []string) {
+	for _, m := range mappings {
+		if addr, _ := netip.ParseAddr(m.HostIP); addr.IsLoopback() {
+			continue
+		}
+		for i := range min(max(m.Range, 1), workload.MaxPorts) {
+			for proto := range strings.SplitSeq(m.Protocols, ",") {
+				ports = append(ports, fmt.Sprint(m.Port+i, "/", cmp.Or(proto, "tcp")))
+			}
+		}
+	}
+	return ports[:min(len(ports), workload.MaxPorts)]
 }
 
 // describeContainer asks Podman for the container's labels and ports. It returns nil if they are not available or not

@@ -14,7 +14,8 @@ import (
 func TestRequest(t *testing.T) {
 	const (
 		network   = `"network":{"name":"n","options":{"weft.allow":"network"}}`
-		published = network + `,"port_mappings":[{}]`
+		published = network + `,"port_mappings":[{"container_port":53,"range":2,"protocol":"tcp,udp"},
+			{"host_ip":"127.0.0.1","container_port":80}]`
 	)
 
 	for _, c := range []struct{ endpoint, podman, want string }{
@@ -27,7 +28,7 @@ func TestRequest(t *testing.T) {
 		{`"network_options":{"options":{"weft.alow":"a:1"}}`, `{}`, "did you mean weft.allow?"},
 		{published, `{"Networks":{"n":{}}}`, "[a weft network does not publish ports"},
 		{published, `{"Networks":{"n":{}}}`, "an exit node, which a bridge would bypass"},
-		{published, `{"Networks":{"n":{},"podman":{}}}`, "map[weft.allow:network] [] []"},
+		{published, `{"Networks":{"n":{},"podman":{}}}`, "map[podman.published:53/tcp 53/udp 54/tcp 54/udp weft.allow"},
 		{network, "", "cannot read the container's labels"},
 		{`"network":{"options":{"read-labels":"false"}}`, "", "map[] [] []"},
 	} {

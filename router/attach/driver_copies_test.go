@@ -1,7 +1,6 @@
 package attach
 
 import (
-	"context"
 	"errors"
 	"net/netip"
 	"strings"
@@ -17,7 +16,7 @@ type homeElsewhere struct{ noCopies }
 
 var errHomeElsewhere = api.BadRequest("weft promote db", "its home is on host2")
 
-func (homeElsewhere) CheckStart(context.Context, func(context.Context) string) error {
+func (homeElsewhere) CheckStart(docker.ServiceContainer) error {
 	return errHomeElsewhere
 }
 
@@ -25,7 +24,7 @@ func (homeElsewhere) CheckStart(context.Context, func(context.Context) string) e
 // refuse it there. Earlier releases name the container only by then.
 func TestOnlyJoinsOfOldDockerAreRefusedForAHome(t *testing.T) {
 	for name, wantRefusal := range map[string]bool{"": true, "db": false} {
-		h := joined(t)
+		h := newBypassHost(t)
 		d := h.DockerDriver()
 		defer d.close()
 		addr, err := d.RequestAddress(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, name)
@@ -36,7 +35,6 @@ func TestOnlyJoinsOfOldDockerAreRefusedForAHome(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		h.store.with(func(tx *storeTx) { tx.dockerUp = true })
 		d.opts.Copies = homeElsewhere{}
 		_, err = d.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns", Root: t.TempDir()})
 		if errors.Is(err, errHomeElsewhere) != wantRefusal {

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/dev/testenv"
-	"weft/docker"
 	"weft/docker/plugin"
 	"weft/host/netns"
 	"weft/router/attach/endpoints"
@@ -191,40 +190,5 @@ func TestFailedJoinExpires(t *testing.T) {
 	n.expireLeases(time.Now().Add(2 * endpoints.CallTimeout))
 	if got := h.given(); got != 0 {
 		t.Errorf("%d addresses remain allocated although Docker never deleted the endpoint, want 0", got)
-	}
-}
-
-func TestRulesOnANetworkRefuseAnOpenContainer(t *testing.T) {
-	open := Access{From: AccessOpen}
-	for name, tt := range map[string]struct {
-		rules           Access
-		returns, refuse bool
-	}{
-		"open":             {rules: open, refuse: true},
-		"unread labels":    {rules: Access{From: AccessUnread}, refuse: true},
-		"its own label":    {rules: Access{From: AccessLabel}},
-		"already a member": {rules: open, returns: true},
-	} {
-		h := joined(t)
-		n := h.DockerDriver()
-		err := n.applyNetworkList([]docker.NetworkConfig{{
-			ID: "n", Name: "back", Subnet: wholeRange,
-			Labels: map[string]string{"weft.allow": "api:80"},
-		}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		ep := endpoint{Network: "n", ID: "e", Addr: netip.MustParseAddr("10.32.0.1")}
-		owner := attachment{Key: dockerID("c2"), Networks: []endpoint{ep}}
-		if tt.returns {
-			owner.Key = engineID
-		}
-		h.stored(withAddr(1, owner))
-		h.Restore()
-
-		_, err = n.takeAddress(engineID, ep, "", "new", tt.rules)
-		if stored := h.store.get(engineID) != nil; (err != nil) != tt.refuse || stored == tt.refuse {
-			t.Errorf("%s: got %v, stored: %t; want a refusal: %t", name, err, stored, tt.refuse)
-		}
 	}
 }

@@ -278,14 +278,14 @@ func TestSuccessorOfUninspectedContainer(t *testing.T) {
 	}
 }
 
-// A start that replaces nothing costs no request to Docker 29, and one to earlier releases.
+// A start that replaces nothing costs one request: on Docker 29 for the refusals, and earlier to find its name.
 func TestOtherStartsAskLittle(t *testing.T) {
-	for named, want := range map[bool]int{true: 0, false: 1} {
+	for _, named := range []bool{true, false} {
 		h := newUpdatingHost(t, netip.Prefix{}, netip.Addr{})
 		h.remove(oldApp)
 		h.inherits(false, named, other)
-		if got := h.engine.asked(); got != want {
-			t.Errorf("named=%t: %d requests, want %d", named, got, want)
+		if got := h.engine.asked(); got != 1 {
+			t.Errorf("named=%t: %d requests, want 1", named, got)
 		}
 	}
 }

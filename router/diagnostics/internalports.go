@@ -1,7 +1,7 @@
 package diagnostics
 
 import (
-	"fmt"
+	"slices"
 
 	"weft/api/doctor"
 	"weft/dns"
@@ -18,10 +18,10 @@ func unpublishedPorts(c docker.Container, client *dns.Client) []doctor.Result {
 
 	var ports []string
 	for _, p := range c.Requested {
-		ports = append(ports, fmt.Sprintf("%d/%s", p.Number, p.Proto))
+		ports = append(ports, p.String())
 	}
 	return []doctor.Result{doctor.Bad("published",
-		"Docker does not publish "+abridge.List(ports, 5, " and ")+
+		"Docker does not publish "+abridge.List(slices.Compact(ports), 5, " and ")+
 			", because all of the container's networks are internal",
 		"add a network that is not internal, which also gives it internet access from this host. If it must "+
 			"stay internal, as for an exit node, publish the port on a proxy instead: "+

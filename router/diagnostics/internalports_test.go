@@ -9,7 +9,8 @@ import (
 )
 
 func TestInternalPorts(t *testing.T) {
-	ports := []docker.Port{{Number: 53, Proto: "udp"}, {Number: 80, Proto: "tcp"}}
+	ports := []docker.Binding{{Port: 53, Proto: 17}, {Port: 80, Proto: 6}}
+	own := []docker.Port{{Number: 53, Proto: "udp"}, {Number: 80, Proto: "tcp"}}
 	internal := &dns.Client{Internal: true}
 
 	t.Run("only internal networks", func(t *testing.T) {
@@ -29,10 +30,10 @@ func TestInternalPorts(t *testing.T) {
 		container docker.Container
 		client    *dns.Client
 	}{
-		{"no port is requested", docker.Container{Exposed: ports}, internal},
+		{"no port is requested", docker.Container{Exposed: own}, internal},
 		{"a network is not internal", docker.Container{Requested: ports}, &dns.Client{}},
 		{"no weft network", docker.Container{Requested: ports}, nil},
-		{"Docker has published the ports", docker.Container{Requested: ports, Published: ports}, internal},
+		{"Docker has published the ports", docker.Container{Requested: ports, Published: own}, internal},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if results := unpublishedPorts(c.container, c.client); len(results) > 0 {

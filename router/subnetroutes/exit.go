@@ -173,19 +173,20 @@ func (f *Feature) checkExit(networks []string) error {
 	return nil
 }
 
-// CheckBypass returns an error if a Docker network that is not internal is among those listed in --accept-exit. Docker
-// gives its containers a default route through this host, which would take their traffic past the exit. On an exit
-// node, that route leads to the same uplink.
-func (f *Feature) CheckBypass(listed []string, n payload.Network) error {
+// UsesExit reports whether a network is among those listed in --accept-exit. On an exit node none is, because every
+// default route there leads to the same uplink.
+func (f *Feature) UsesExit(listed []string, n payload.Network) bool {
 	_, isExitNode := (*f.ownRoutes.Load())[host.Internet]
-	if isExitNode || len(listed) == 0 {
-		return nil
-	}
+	return !isExitNode && slices.ContainsFunc(listed, func(network string) bool {
+		return strings.EqualFold(network, n.Name) ||
+			slices.Contains(subnetsOf(f.opts.State.Subnets().ByName, network), n.Subnet)
+	})
+}
 
-	byName := f.opts.State.Subnets().ByName
-	if !slices.ContainsFunc(listed, func(network string) bool {
-		return strings.EqualFold(network, n.Name) || slices.Contains(subnetsOf(byName, network), n.Subnet)
-	}) {
+// CheckBypass returns an error if a Docker network that is not internal is among those listed in --accept-exit. Docker
+// gives its containers a default route through this host, which would take their traffic past the exit.
+func (f *Feature) CheckBypass(listed []string, n payload.Network) error {
+	if !f.UsesExit(listed, n) {
 		return nil
 	}
 	return api.BadRequest("use a network that was created with --internal, on which Docker ignores -p, "+

@@ -25,6 +25,7 @@ const (
 type audit struct {
 	name                 string
 	subnets              []netip.Prefix
+	containers           []string  // the keys of those that it had at the last collection
 	project              string    // the container's Compose project
 	since, until         time.Time // when it first and last had a container
 	running              bool      // it had one at the last collection
@@ -54,7 +55,7 @@ func (r *Recorder) updateAuditsLocked(
 	plan access.Plan, ends map[netip.Addr]report.DenialEnd, full bool, now time.Time,
 ) map[netip.Addr]*audit {
 	for key, a := range r.audits {
-		a.running = false
+		a.running, a.containers = false, nil
 		if now.Sub(a.until) > maxAuditGap {
 			delete(r.audits, key)
 		}
@@ -84,6 +85,7 @@ func (r *Recorder) updateAuditsLocked(
 		}
 		a.hadSeveralContainers = a.hadSeveralContainers || a.running
 		a.running, a.until = true, now
+		a.containers = append(a.containers, container)
 		a.project = plan.Target(addrs[0]).Compose.Project
 		a.incomplete = a.incomplete || full
 		for _, addr := range addrs {

@@ -151,6 +151,19 @@ func (a *audit) caveats(names directory.Directory, self string) (out []string) {
 	return out
 }
 
+// portCaveats names the published ports that would bypass an audit's suggested label, which may be empty.
+func (r *Recorder) portCaveats(a *audit, label string) []string {
+	var ports []string
+	for _, container := range a.containers {
+		ports = append(ports, r.opts.BypassingPorts(container, strings.TrimPrefix(label, workload.LabelAllow+"="))...)
+	}
+	if ports == nil {
+		return nil
+	}
+	return []string{"published with -p, which the audit does not see and rules do not cover, so remove each, bind it to " +
+		"127.0.0.1, or add published:PORT to the label if anyone may connect: " + listFirstFew(ports)}
+}
+
 // mayUseRandomPorts reports whether the server may have chosen the ports that a client has connected to at random. A
 // single port below the ephemeral ones is usually fixed, as MongoDB's 27017 is.
 func (c *client) mayUseRandomPorts() bool {
