@@ -189,6 +189,21 @@ func TestRefusalComesBeforeAnAddress(t *testing.T) {
 	}
 }
 
+func TestInheritedRulesRefuseAPort(t *testing.T) {
+	for rules, refused := range map[string]bool{"api:80": true, "published:80": false} {
+		h := newBypassHost(t)
+		h.networks = []string{"shop"}
+		predecessor := attachment{Key: dockerID("c2"), Name: "db", hasNewRules: true}
+		predecessor.Access = Access{From: AccessFlag, Rules: rules}.withName(predecessor.Key, "db", nil)
+		h.stored(withAddr(1, predecessor))
+
+		err := h.driver.checkJoining(t.Context(), endpoint{Network: "db01"}, parseBindings(t, "80"))
+		if (err != nil) != refused {
+			t.Errorf("after --allow %s: %v, want a refusal: %t", rules, err, refused)
+		}
+	}
+}
+
 func TestTakenMACIsRefusedBeforeJoin(t *testing.T) {
 	const mac = "02:42:0a:20:00:09"
 	for holder, refused := range map[string]bool{dockerID("c2"): true, engineID: false} {

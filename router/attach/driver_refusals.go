@@ -3,6 +3,7 @@ package attach
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/http"
 	"net/netip"
 
@@ -123,11 +124,12 @@ func (d *DockerDriver) checkSetup(ctx context.Context, c docker.ServiceContainer
 func (d *DockerDriver) refuseBypass(c docker.ServiceContainer, s setup) error {
 	// The container may be about to inherit rules, or to get those of a sidecar.
 	a := &attachment{Key: c.ID, Name: c.Name, Access: Access{}.withLabels(c.ID, c.Labels)}
-	d.store.with(func(tx *storeTx) { tx.keptRules.inheritFromPredecessor(a) })
+	a.Access = a.Access.withName(c.ID, c.Name, c.Labels)
+	d.store.with(func(tx *storeTx) { ruleEntries(maps.Clone(tx.keptRules.byID)).enterSlot(tx.attached, a, Access{}) })
 
 	for _, b := range d.manager.bypassesOf(a, s) {
 		if b.refuses {
-			return api.BadRequest(b.Hint, "%s", b.Message)
+			return api.BadRequest(b.Hint, "container %s: %s", c.Name, b.Message)
 		}
 	}
 	return nil
