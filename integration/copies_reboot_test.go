@@ -49,13 +49,14 @@ func TestHomeThroughReboots(t *testing.T) {
 	allGet("host1")
 
 	t.Log("Docker's disk fails to mount once")
-	const stopDocker = "systemctl stop docker.socket docker; "
-	on(t, first, stopDocker+"mv /var/lib/docker /var/lib/disk")
+	// The directory itself is a mount point in the lab, so only its content can move.
+	const stopDocker = "systemctl stop docker.socket docker; cd /var/lib/docker; "
+	on(t, first, stopDocker+"mkdir .disk; mv * .disk")
 	reboot(t, first)
 	passes(t, first, "docker network inspect weft; journalctl -u weft | grep 'another data directory'")
 	refusesCopy(t, second, "docker compose up -d", "host1")
 
-	on(t, first, stopDocker+"mv /var/lib/docker /var/lib/empty; mv /var/lib/disk /var/lib/docker")
+	on(t, first, stopDocker+"mkdir .empty; mv * .empty; mv .disk/* .")
 	reboot(t, first)
 	allGet("host1")
 	on(t, second, "! docker run --rm --network shop_default busybox timeout 3 wget -Y off -qO- db")
