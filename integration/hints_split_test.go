@@ -55,8 +55,8 @@ volumes: {data: {}}
 		}
 	}
 	const twice = "the service shop/db has state, and a copy both here and on "
-	namesCause(t, first.Host, "--strict", true, twice+"host2")
-	namesCause(t, second.Host, "--strict", true, twice+"host1")
+	namesCause(t, first.Host, "--strict", false, twice+"host2")
+	namesCause(t, second.Host, "--strict", false, twice+"host1")
 	namesCause(t, second.Host, "web db:80", true, "the replicas are on several hosts (host1, host2)")
 	promote := hintFor(t, first.Host, "weft doctor", twice, "weft promote")
 	hintFor(t, first.Host, promote, "is running on host2", "--force")
