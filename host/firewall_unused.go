@@ -8,8 +8,11 @@ const chainUnused = "unused"
 // noContainer is the reason under which Dropped counts those packets.
 const noContainer = "no container has it"
 
-// unusedChain returns the chain that rejects packets for an unused address. TCP gets a reset, because the kernel sends
-// each client only one ICMP error a second.
+// unusedChain returns the chain that rejects packets for an unused address. A new TCP connection gets a reset, because
+// the kernel sends each client only one ICMP error a second.
+//
+// An established connection gets only that error, which it survives. Its other end may still run on another host: the
+// host that creates a mesh owns the whole range until the others have claimed their containers' addresses.
 func unusedChain() nft.Chain {
 	return nft.Chain{
 		Name: chainUnused,
@@ -19,7 +22,7 @@ func unusedChain() nft.Chain {
 				nft.PairIn(nft.Daddr, nft.Daddr, setStopped), pairNotIn(nft.Daddr, nft.Saddr, setStopped), nft.Drop),
 			// A reset comes from the packet's destination. In a network that overlaps the mesh, it could not be told
 			// from one of the host's own, and for a source outside the mesh, it would leave unencrypted.
-			nft.NewRule(noContainer, nft.L4Proto("tcp"), fromMeshAddr,
+			nft.NewRule(noContainer, nft.TCPFlags(nft.FlagSYN|nft.FlagACK, nft.FlagSYN), fromMeshAddr,
 				notFromOwnNetwork, notToOwnNetwork, nft.Reset),
 			nft.NewRule(noContainer, nft.Refuse),
 		},

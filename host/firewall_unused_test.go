@@ -8,6 +8,38 @@ import (
 	"testing"
 )
 
+// The host that creates a new mesh owns the addresses of the other hosts' running containers for a moment.
+func TestEstablishedConnectionSurvivesUnusedAddress(t *testing.T) {
+	t.Parallel()
+	h1, h2 := newTestHost(t), newTestHost(t)
+	h2.c.Control = testControl.Next()
+	join(t, h1.tunnel(), h2.tunnel())
+	h1.apply()
+	h2.apply()
+	client := h1.container("client", "10.32.0.1/12")
+	h2.container("server", "10.32.1.1/12").identify("server")
+	conn, err := client.connect("tcp", "10.32.1.1")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	h1.c.OwnedPrefixes = h1.c.MeshPrefixes
+	h1.apply()
+	if _, err := conn.Write([]byte("?")); err != nil {
+		t.Fatal(err)
+	}
+	// This refusal follows the one of that segment.
+	if _, err := client.dial("tcp", "10.32.1.1:80", patience); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("a new connection: %v, want a reset", err)
+	}
+
+	h1.c.OwnedPrefixes = nil
+	h1.apply()
+	if _, err := who(conn); err != nil {
+		t.Errorf("the established connection: %v", err)
+	}
+}
+
 // A VPN whose table has a default route captures what the host sends, but not the resets for its containers.
 func TestResetsAvoidVPN(t *testing.T) {
 	t.Parallel()
