@@ -20,6 +20,7 @@ type InterfaceState struct {
 	// Misrouted is the first of the given destinations that is routed through another interface, MisroutedVia.
 	Misrouted    netip.Addr
 	MisroutedVia string
+	RoutesPublic bool // its route to PublicSource uses the interface
 }
 
 // Inspect reads the mesh interface of a container's network namespace, and checks that the given
@@ -58,6 +59,9 @@ func (h *Host) Inspect(netNS, key string, destinations []netip.Addr) (inside Int
 	if inside.Addrs, err = innerAddrs(outer.Attrs()); err != nil {
 		return inside, err
 	}
+
+	toPublic, _ := ns.NL.RouteGet(PublicSource.AsSlice()) // fails without a route
+	inside.RoutesPublic = len(toPublic) > 0 && toPublic[0].LinkIndex == inner.Attrs().Index
 
 	// Another network of the container, or a VPN in it, may have captured a destination in the mesh.
 	for _, a := range destinations {

@@ -102,7 +102,7 @@ func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
 	rules = slices.Concat(rules, h.ipRulesForResets(toLocalTable), ipRulesForMark(toLocalTable))
 
 	// The host's own replies to containers need the table too, and are recognized by their source address.
-	replySources := []netip.Addr{BridgeAddr}
+	replySources := []netip.Addr{BridgeAddr, PublicSource}
 	for _, s := range servers {
 		if a := s.Addr().Unmap(); a.Is4() && !slices.Contains(replySources, a) {
 			replySources = append(replySources, a)

@@ -44,6 +44,8 @@ func pinMap() nft.Set {
 	return s
 }
 
+var setPriority = &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg1, SourceRegister: true}
+
 // pinChain returns the chain that translates a connection to the backend to which its client is pinned, and first pins
 // a new client to a random one. The chain returns if there is no backend, or no room for the pin.
 func pinChain() nft.Chain {
@@ -56,8 +58,7 @@ func pinChain() nft.Chain {
 
 	// nft 1.0.6 crashes when it lists a rule that stores the result of a lookup directly. So the chosen backend is
 	// parked in the packet's priority, which forwarding overwrites anyway, and is loaded from there.
-	setPriority := &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg1, SourceRegister: true}
-
+	//
 	// Without a pin, pick a backend as the chain pick does, and store it. Only the first addition has an effect, so
 	// concurrent first connections agree.
 	for n := uint32(MaxBackends); n > 0; n-- {

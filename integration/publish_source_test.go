@@ -55,7 +55,7 @@ func TestPublishSource(t *testing.T) {
 	sh(t, gateway, "ip address add 203.0.113.1/24 dev eth0")
 	sh(t, client, "ip address add 203.0.113.2/24 dev eth0")
 	public, private := "203.0.113.1", gateway.Addr().String()
-	const translated, mesh = "250.32.0.0/12", "10.32.0.0/12"
+	const translated, mesh = "192.175.48.200/32", "10.32.0.0/12"
 
 	near, far := attachWorkload(t, gateway, "near"), attachWorkload(t, client, "far")
 	tellSource(t, near, "0.0.0.0:80")
@@ -85,6 +85,26 @@ func TestPublishSource(t *testing.T) {
 	do(t, gateway, "expose", "--publish", "84:far:53/udp")
 	udpAnswers(t, udpClient(t, client, public+":84"), "far", strings.Repeat("fragmented", 800))
 
+	// An IPv6 client is translated too.
+	sh(t, gateway, "ip address add 2001:db8::1/64 dev eth0 nodad")
+	sh(t, client, "ip address add 2001:db8::2/64 dev eth0 nodad")
+	isSeenFrom(t, client, "[2001:db8::1]:82", translated)
+
+	// So is a client of an exposed host, whether the port has its name or its address.
+	exposed := do(t, client, "expose", "-h", "box")
+	tellSource(t, client, "0.0.0.0:90")
+	do(t, gateway, "expose", "--publish", "85:box:90,85:box:90/udp")
+	isSeenFrom(t, client, public+":85", translated)
+	do(t, gateway, "expose", "--publish", "85:"+exposed+":90,85:"+exposed+":90/udp")
+	isSeenFrom(t, client, public+":85", translated)
+	do(t, gateway, "hide", "--publish", "85,85/udp")
+
+	// Only weft's own server answers with authority.
+	if out, _, _ := far.Run("dig", "@169.254.53.1", "-x", "192.175.48.200"); !strings.Contains(out, "flags: qr aa") {
+		t.Errorf("the reverse name of public clients is not answered locally:\n%s", out)
+	}
+	checkDoctorFindsLostPublicClients(t, far)
+
 	do(t, gateway, "attach", "--allow", "published:80,published:80/udp", near.container)
 	do(t, client, "attach", "--allow", "published:80,published:80/udp", far.container)
 	restartRouters(t, syscall.SIGKILL, 0, hs...)
@@ -93,6 +113,25 @@ func TestPublishSource(t *testing.T) {
 	if status := do(t, gateway, "status"); strings.Contains(status, "look private") ||
 		!strings.Contains(status, "83 -> far:80 (--private-source)") {
 		t.Errorf("weft status should show the flag of port 83, and name no backend:\n%s", status)
+	}
+}
+
+// checkDoctorFindsLostPublicClients breaks and repairs the firewall and the routing of a server on TCP port 80.
+func checkDoctorFindsLostPublicClients(t *testing.T, server *workload) {
+	t.Helper()
+	const firewall = "nft 'table ip own { chain in { type filter hook input priority 0; %s; }; }'"
+	for _, step := range []struct{ script, want string }{
+		{fmt.Sprintf(firewall, "tcp dport 80 ip saddr != { 10.0.0.0/8, 250.0.0.0/8 } drop"), "that address on TCP 80"},
+		{"ip rule add pref 9 to 192.175.48.0/24 unreachable", "does not route that address"},
+		{"ip rule del pref 9; nft insert rule ip own in ip saddr 192.175.48.200 accept", ""},
+	} {
+		if _, stderr, err := server.Run("sh", "-ec", step.script); err != nil {
+			t.Fatalf("%s: %v: %s", step.script, err, stderr)
+		}
+		out := do(t, server.host, "doctor", server.addr)
+		if strings.Contains(out, "public clients") != (step.want != "") || !strings.Contains(out, step.want) {
+			t.Errorf("after %s, doctor should find %q:\n%s", step.script, step.want, out)
+		}
 	}
 }
 

@@ -50,6 +50,11 @@ type Container struct {
 	Elsewhere []string // address:port of listeners on loopback or other networks only
 	Guarded   bool     // it has access rules, which the probes bypass
 
+	// The next two fields are set only on a network with a published port, whose public clients come from PublicSource.
+	MisroutesPublic bool     // it has no route to that address through its mesh interface
+	ClosedToPublic  []string // those of Ports that do not accept connections from there
+	PublicSource    string
+
 	Untested string // why a probe could not be run; empty: all were
 }
 
@@ -94,7 +99,26 @@ func ExamineContainer(c Container) []Result {
 		results = append(results, Bad("connect", "cannot test connections: "+c.Untested,
 			"retry; a router that runs in a container needs the NET_RAW capability"))
 	}
-	return append(append(results, c.checkOutbound()...), c.checkListeners())
+	return slices.Concat(results, c.checkOutbound(), []Result{c.checkListeners()}, c.checkPublicClients())
+}
+
+// checkPublicClients reports that the container would lose the public clients of a published port. That is no failure,
+// because the port may forward to another container, or have only private clients.
+func (c Container) checkPublicClients() []Result {
+	var cause, try string
+	switch {
+	case c.MisroutesPublic:
+		cause = "it does not route that address through " + c.Interface
+		try = "exclude " + c.PublicSource + " from the VPN or the routing rules in the container"
+	case len(c.ClosedToPublic) > 0:
+		cause = "its firewall or routing blocks that address on TCP " + abridgedList(c.ClosedToPublic)
+		try = fmt.Sprintf("allow %s in the container's firewall: %s", c.PublicSource, c.listRulesCommand())
+	default:
+		return nil
+	}
+	return []Result{Warning("ports",
+		fmt.Sprintf("it would lose the public clients of a published port, which come from %s: %s", c.PublicSource, cause),
+		try)}
 }
 
 // namespaceOwner is the container to which the network namespace belongs.

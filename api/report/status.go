@@ -134,7 +134,7 @@ func (f *form) writeExposed(exposed *Exposed) {
 		f.writeIfSet("NoBackend", p.NoBackend)
 		if len(p.PrivateBackends) > 0 {
 			f.writeLine("Caution", "public clients may look private to %s, because weft marks them only for named "+
-				"containers on hosts of 0.17.0 or later; try: publish such a container, or add --proxy-protocol v2, "+
+				"containers and exposed hosts; try: publish one of those, or add --proxy-protocol v2, "+
 				"or --private-source if the server trusts no client for its private address",
 				strings.Join(p.PrivateBackends, ", "))
 		}
