@@ -175,7 +175,9 @@ func Make(in Inputs, meshPlan Mesh) Plan {
 		planNode(&plan.Host, in.Local)
 		kubepolicy.AddToHost(&plan.Host, in.Policy)
 	}
-	plan.Reverse, plan.Pods = plan.Host.MeshPrefixes, podAddrs(in.Local)
+	// Servers look up their clients' names, and would wait for the upstream servers, or those of AS112, to answer.
+	plan.Reverse = append(slices.Clip(plan.Host.MeshPrefixes), host.PublicPrefix)
+	plan.Pods = podAddrs(in.Local)
 
 	// The access rules need to know which host may send from which addresses.
 	plan.Access = access.MakePlan(access.Inputs{

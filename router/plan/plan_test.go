@@ -153,7 +153,7 @@ func TestPlanLocal(t *testing.T) {
 	// A subnet outside the range stays covered while its container is down, so that its traffic
 	// does not leave unencrypted.
 	want := []netip.Prefix{pfx("10.32.0.0/12"), pfx("172.30.5.0/24"), pfx("172.31.0.0/24")}
-	if !slices.Equal(plan.Host.MeshPrefixes, want) || !slices.Equal(plan.Reverse, want) {
+	if !slices.Equal(plan.Host.MeshPrefixes, want) || !slices.Equal(plan.Reverse, append(want, pfx("192.175.48.200/32"))) {
 		t.Errorf("covered %v, reverse %v, want %v", plan.Host.MeshPrefixes, plan.Reverse, want)
 	}
 }
