@@ -22,7 +22,7 @@ func unusedChain() nft.Chain {
 				nft.PairIn(nft.Daddr, nft.Daddr, setStopped), pairNotIn(nft.Daddr, nft.Saddr, setStopped), nft.Drop),
 			// A reset comes from the packet's destination. In a network that overlaps the mesh, it could not be told
 			// from one of the host's own, and for a source outside the mesh, it would leave unencrypted.
-			nft.NewRule(noContainer, nft.TCPFlags(nft.FlagSYN|nft.FlagACK, nft.FlagSYN), fromMeshAddr,
+			nft.NewRule(noContainer, nft.TCPFlags(nft.FlagSYN, nft.FlagSYN), fromMeshAddr,
 				notFromOwnNetwork, notToOwnNetwork, nft.Reset),
 			nft.NewRule(noContainer, nft.Refuse),
 		},
