@@ -78,11 +78,13 @@ func (c *Config) withPublicClients(inet nft.Table) nft.Table {
 	// here, even after the last port has closed. An exposed host's own packets first pass through its namespace.
 	const stray = "to-public-source"
 	toStray := nft.NewRule("", toPublicSource, notOif(hostLink), nft.GoTo(stray))
+	acceptReset := nft.NewRule("reset from a public client", fromPublicSource, nft.L4Proto("tcp"), nft.Accept)
 	prependRules(inet.Chains, map[string][]nft.Rule{
 		"forward":           {toStray},
 		"host-to-other":     {nft.NewRule(noPublicClient, toPublicSource, notOif(hostLink), nft.Drop)},
-		"host-to-container": {nft.NewRule("reset from a public client", fromPublicSource, nft.L4Proto("tcp"), nft.Accept)},
+		"host-to-container": {acceptReset},
 	})
+
 	// A server that connects back to its client is refused, as the publisher does for a private one. A segment that is
 	// merely outside the window must not end its connection.
 	inet.Chains = append(inet.Chains, nft.Chain{Name: stray, Rules: slices.Concat([]nft.Rule{
@@ -150,7 +152,8 @@ func routePublicSource(c Config) {
 		// The path may lead to another namespace by now, which then lacks the other end of the pair.
 		if outer != nil {
 			if _, inner, _ := findPair(ns, outer.Attrs().Alias); inner != nil {
-				_ = applyRoutes(ns.NL, []routeChange{{"add", route{dst: PublicPrefix, dev: inner.Attrs().Name, via: BridgeAddr}}})
+				toHost := route{dst: PublicPrefix, dev: inner.Attrs().Name, via: BridgeAddr}
+				_ = applyRoutes(ns.NL, []routeChange{{"add", toHost}})
 			}
 		}
 		ns.Close()

@@ -18,7 +18,7 @@ import (
 // such a container, and gives the replies that source before conntrack sees them.
 
 const (
-	// mapOwners leads from each address of a container that has several to its first one, which stands for the container.
+	// mapOwners leads from each address of a container that has several to its first one, which identifies it.
 	mapOwners = "owners"
 	// mapAskedAt leads from (container, server's port, client's port) to the address at which that flow arrives.
 	mapAskedAt = "asked-at"

@@ -116,9 +116,8 @@ func (c Container) checkPublicClients() []Result {
 	default:
 		return nil
 	}
-	return []Result{Warning("ports",
-		fmt.Sprintf("it would lose the public clients of a published port, which come from %s: %s", c.PublicSource, cause),
-		try)}
+	text := "it would lose the public clients of a published port, which come from " + c.PublicSource
+	return []Result{Warning("ports", text+": "+cause, try)}
 }
 
 // namespaceOwner is the container to which the network namespace belongs.
