@@ -86,8 +86,8 @@ func TestPublishSource(t *testing.T) {
 	udpAnswers(t, udpClient(t, client, public+":84"), "far", strings.Repeat("fragmented", 800))
 
 	// An IPv6 client is translated too.
-	sh(t, gateway, "ip address add 2001:db8::1/64 dev eth0 nodad")
-	sh(t, client, "ip address add 2001:db8::2/64 dev eth0 nodad")
+	sh(t, gateway, "sysctl -qw net.ipv6.conf.eth0.disable_ipv6=0; ip address add 2001:db8::1/64 dev eth0 nodad")
+	sh(t, client, "sysctl -qw net.ipv6.conf.eth0.disable_ipv6=0; ip address add 2001:db8::2/64 dev eth0 nodad")
 	isSeenFrom(t, client, "[2001:db8::1]:82", translated)
 
 	// So is a client of an exposed host, whether the port has its name or its address.
