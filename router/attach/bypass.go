@@ -62,7 +62,7 @@ func (s setup) bypasses(access Access, domain string) (found []bypass) {
 		hint := "remove that -p or `ports` entry, or bind it to 127.0.0.1; or, if anyone may connect, add published:" +
 			ports[0] + " to the label weft.allow"
 		if access.From == AccessFlag {
-			hint += fmt.Sprintf(", which replaces these rules of `weft attach --allow`: %.200q", access.Rules)
+			hint += fmt.Sprintf(", which replaces these rules from --allow: %.200q", access.Rules)
 		}
 		add(report.NoticeRulesBypassed, s.onDriver,
 			"its published port "+listExamples(ports)+" bypasses its access rules", hint)
