@@ -24,7 +24,7 @@ import (
 //
 // A change to the order or form of rules must pass against it. To change a verdict on purpose, commit that change
 // alone, check that the reported differences are the intended ones, and name that commit here in the next one.
-const reference = "0c4ae1d6c5d6e8f7b10d2e737471958e174052a6"
+const reference = "729d669d368a88b3b192bab83254096b7e9bc1ea"
 
 // TestSameVerdicts sends the same random packets through the reference's rules and today's, in the real kernel. It
 // compares how far each gets, its conntrack state, mark and headers along the way, and the reason for a drop.
