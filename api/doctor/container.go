@@ -43,6 +43,13 @@ type Container struct {
 
 	Outbound []Probe // connections from the container to mesh addresses
 
+	Inbound
+
+	Untested string // why a probe could not be run; empty: all were
+}
+
+// Inbound says which clients can connect to a container.
+type Inbound struct {
 	Ports     []string // TCP ports that accept connections from the mesh
 	Filtered  []string // TCP ports on which it listens, but that do not answer Source
 	Refused   []string // likewise, but they answer with a reset
@@ -54,8 +61,6 @@ type Container struct {
 	MisroutesPublic bool     // it has no route to that address through its mesh interface
 	ClosedToPublic  []string // those of Ports that do not accept connections from there
 	PublicSource    string
-
-	Untested string // why a probe could not be run; empty: all were
 }
 
 // Probe is the result of one TCP connection attempt from a container.
