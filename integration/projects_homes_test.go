@@ -25,7 +25,7 @@ func (l *projectLab) upStore() {
 	l.compose(l.home, "shop", "up", "-d", "store")
 }
 
-// moveStore moves the service to a host, on which an outdated copy may still be running.
+// moveStore moves the service to a host.
 func (l *projectLab) moveStore(to *netlab.Host) {
 	if to == l.home {
 		return
@@ -43,6 +43,11 @@ func (l *projectLab) moveStore(to *netlab.Host) {
 func (l *projectLab) failOver() {
 	to := l.hostAfter(l.home)
 	l.step(fmt.Sprintf("fail store over from %s to %s", l.home.Name(), to.Name()), func() { l.promoteStore(to) })
+}
+
+// removeOutdatedStore ends a failover, because each further container makes all later steps slower.
+func (l *projectLab) removeOutdatedStore() {
+	l.step("remove the outdated copy of store", func() { l.removeStoresExcept(l.home) })
 }
 
 func (l *projectLab) promoteStore(h *netlab.Host) {

@@ -99,8 +99,7 @@ func (l *projectLab) rename() {
 // recreate replaces a container, as an update does. Its successor must get its addresses.
 func (l *projectLab) recreate() {
 	old := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
-		superseded := r.service == "store" && r.host != l.home
-		return r.oneOff || r.project == "" || slices.Contains(l.renamed, r.name) || superseded
+		return r.oneOff || r.project == "" || slices.Contains(l.renamed, r.name)
 	}))
 	l.step(fmt.Sprintf("recreate %s of %s on %s", old.service, old.project, old.host.Name()), func() {
 		l.compose(old.host, old.project, "up", "-d", "--force-recreate", "--no-deps", old.service)
@@ -290,6 +289,7 @@ func (l *projectLab) killHost() {
 		l.away, l.dead = nil, nil
 	})
 	l.requireServices(before)
+	l.removeOutdatedStore()
 }
 
 func (l *projectLab) cutOffHost() {
@@ -313,4 +313,5 @@ func (l *projectLab) cutOffHost() {
 		}
 		l.away = nil
 	})
+	l.removeOutdatedStore()
 }

@@ -61,7 +61,7 @@ func publishedPort(project string) string {
 // match a model in both IP versions, and no denied connection may succeed during one. Addresses are reused, and
 // the UDP and TCP flows of their former holders stay open throughout. So are subnets, to which an observer then
 // returns after a reset, a removal and a restore. One host reboots with a damaged state file. A service with state
-// moves, and fails over from a dead and from a partitioned host, whose outdated copies then keep running.
+// moves, and fails over from a dead and from a partitioned host, whose outdated copies then return.
 //
 // WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
 //
@@ -81,8 +81,6 @@ func TestProjects(t *testing.T) {
 				}
 			}
 			l.exhaustFreshAddresses()
-			// Doctor would report them.
-			l.removeStoresExcept(l.home)
 
 			t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all))
 			if l.flows.tested == 0 {
