@@ -136,8 +136,12 @@ func (h *host) dockerEvent() {
 	h.reconcile()
 }
 
+// checkStart does what the Docker driver does, which asks only about a container that has never run.
 func (h *host) checkStart() error {
-	return h.tracker.CheckStart(h.w.t.Context(), func(context.Context) string { return h.container.Name })
+	if !h.container.New {
+		return nil
+	}
+	return h.tracker.CheckStart(*h.container)
 }
 
 // forcePromotion runs `weft promote --force`.
@@ -175,10 +179,6 @@ func (h *host) ServiceContainers(context.Context, docker.Service) ([]docker.Serv
 		return nil, nil
 	}
 	return []docker.ServiceContainer{*h.container}, nil
-}
-
-func (h *host) NewServiceContainer(context.Context, string) (docker.ServiceContainer, bool) {
-	return *h.container, h.container.New
 }
 
 func (h *host) KeepsData(context.Context, string) bool { return h.hasVolume || h.w.mount == directory }
