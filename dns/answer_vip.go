@@ -113,7 +113,8 @@ func (w *replyWriter) appendBalanced(
 		i := slices.IndexFunc(vips, func(v virtualIP) bool { return v.subnet == subnet })
 		// A shared network's virtual IP would also lead to the containers of other projects.
 		isMixed := q.contested && !slices.Contains(q.ownSubnets, subnet)
-		if i >= 0 && !isMixed && slices.ContainsFunc(q.subnets, func(s netip.Prefix) bool { return s.Masked() == subnet }) {
+		isThatSubnet := func(s netip.Prefix) bool { return s.Masked() == subnet }
+		if i >= 0 && !isMixed && slices.ContainsFunc(q.subnets, isThatSubnet) {
 			// All replicas of a service give the same virtual IP, which is written once.
 			data = vips[i].data
 			if slices.Contains(written, data) {

@@ -87,7 +87,8 @@ func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort b
 		dst, _ := addrAttr(m.Data, unix.SizeofRtMsg, unix.RTA_DST)
 		ipv4, _ := h.cache.config.IPv6.IPv4(dst)
 		isContainerRoute := msg.Protocol == routeProtocol && int(msg.Dst_len) == dst.BitLen() && ipv4.Is4()
-		isWanted := hasContainerAt(h.cache.config.Containers, dst) || slices.Contains(h.cache.config.InactiveAddrs, ipv4)
+		isWanted := hasContainerAt(h.cache.config.Containers, dst) ||
+			slices.Contains(h.cache.config.InactiveAddrs, ipv4)
 		wasAdded := m.Header.Type == unix.RTM_NEWROUTE
 		return !isContainerRoute || isWanted != wasAdded, false
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:

@@ -77,7 +77,8 @@ func (p Plan) Senders(stopped attach.Workload, a netip.Prefix) (senders []netip.
 		return nil
 	}
 
-	permits, _ := rules.Compile(p.plan.newResolver(map[lookupKey][]netip.Addr{}, stopped, ""), a.Addr(), maxSenderPermits)
+	resolve := p.plan.newResolver(map[lookupKey][]netip.Addr{}, stopped, "")
+	permits, _ := rules.Compile(resolve, a.Addr(), maxSenderPermits)
 	for _, g := range permits {
 		// Each permit is for one prefix, which may exceed the subnet.
 		source := g.Sources()[0]

@@ -125,7 +125,7 @@ func (d *DockerDriver) refuseBypass(c docker.ServiceContainer, s setup) error {
 	// The container may be about to inherit rules, or to get those of a sidecar.
 	a := &attachment{Key: c.ID, Name: c.Name, Access: Access{}.withLabels(c.ID, c.Labels)}
 	a.Access = a.Access.withName(c.ID, c.Name, c.Labels)
-	d.store.with(func(tx *storeTx) { ruleEntries(maps.Clone(tx.keptRules.byID)).enterSlot(tx.attached, a, Access{}) })
+	d.store.with(func(tx *storeTx) { maps.Clone(tx.keptRules.byID).enterSlot(tx.attached, a, Access{}) })
 
 	for _, b := range d.manager.bypassesOf(a, s) {
 		if b.refuses {

@@ -12,8 +12,8 @@ import (
 // project does not answer for them meanwhile.
 
 const (
-	// absentLinger is how long a network keeps a name after its last record. Between a container's removal and the start
-	// of its replacement, neither is announced, and that is just when its clients reconnect.
+	// absentLinger is how long a network keeps a name after its last record. Between a container's removal and the
+	// start of its replacement, neither is announced, and that is just when its clients reconnect.
 	absentLinger = time.Minute
 	// absentInterval is how often the absent names are renewed and expired.
 	absentInterval = 20 * time.Second

@@ -89,8 +89,8 @@
 // # Unsupported hosts
 //
 // A mesh does not refuse a host whose release is too old, and keeps the record of one that was removed. A peer that
-// lacks mesh.FeatureNameCheck does not announce all its networks, so it is refused only if it contradicts this host. Its
-// subnets stay in use after its removal, unlike those of other hosts: see [Tracker.Retained].
+// lacks mesh.FeatureNameCheck does not announce all its networks, so it is refused only if it contradicts this host.
+// Its subnets stay in use after its removal, unlike those of other hosts: see [Tracker.Retained].
 //
 // Never change the order of the candidates or the size of an assigned subnet: hosts must agree on them during an
 // upgrade.

@@ -160,8 +160,8 @@ func (r *Recorder) portCaveats(a *audit, label string) []string {
 	if ports == nil {
 		return nil
 	}
-	return []string{"published with -p, which the audit does not see and rules do not cover, so remove each, bind it to " +
-		"127.0.0.1, or add published:PORT to the label if anyone may connect: " + listFirstFew(ports)}
+	return []string{"published with -p, which the audit does not see and rules do not cover, so remove each, " +
+		"bind it to 127.0.0.1, or add published:PORT to the label if anyone may connect: " + listFirstFew(ports)}
 }
 
 // mayUseRandomPorts reports whether the server may have chosen the ports that a client has connected to at random. A

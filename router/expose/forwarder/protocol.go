@@ -83,7 +83,8 @@ type BackendList struct {
 	Reason     string             `json:"Reason,omitempty"`     // why there are none
 	Pending    bool               `json:"Pending,omitempty"`    // there may soon be some, so a TCP client waits
 	MarkPublic bool               `json:"MarkPublic,omitempty"` // see host.Namespace.DialFor
-	// Replicas has short IDs of a TCP port's running workloads, ready or not, from which the forwarder learns of starts.
+	// Replicas has short IDs of a TCP port's running workloads, ready or not, from which the forwarder learns of
+	// starts.
 	Replicas []string `json:"Replicas,omitempty"`
 	// Sources are the IPv4 and IPv6 address from which an import connects to loopback. Nil leaves that to the kernel.
 	Sources []netip.Addr `json:"Sources,omitempty"`

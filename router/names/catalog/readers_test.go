@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"net/netip"
 	"strings"
@@ -73,7 +74,7 @@ func TestWatcherLearnsThatItGainsLabels(t *testing.T) {
 }
 
 func list(f *fixture, client, agent, query string) string {
-	r := httptest.NewRequest("GET", "/v1/catalog/services"+query, nil)
+	r := httptest.NewRequest(http.MethodGet, "/v1/catalog/services"+query, nil)
 	r.RemoteAddr = client + ":1234"
 	r.Header.Set("User-Agent", agent)
 	w := httptest.NewRecorder()
