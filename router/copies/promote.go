@@ -107,5 +107,23 @@ func (t *Tracker) newClaimLocked(container string) (payload.Home, error) {
 				"%s is labelled weft.copy=replica, so it cannot be the home", c.Name)
 		}
 	}
-	return payload.Home{Service: nameOf(owner.Service), Networks: networks}, nil
+
+	// Copies without state are not announced, so their hosts would lose the name without --force, and unreported.
+	claim := payload.Home{Service: nameOf(owner.Service), Networks: networks}
+	r := t.records[claim.Service]
+	isContested := r.HasState || r.Yielded || r.Rank > 0 || len(t.rivalsLocked(claim, competes)) > 0
+	if !isContested && !t.hasStateLocked(owner.Service) {
+		return payload.Home{}, api.BadRequest(
+			"omit it; if it has state anyway, label it weft.copy=primary first",
+			"%s has no writable volume or directory, so its service needs no home", owner.Name)
+	}
+	return claim, nil
+}
+
+// hasStateLocked reports whether a listed container gives a service state, even if it has never run.
+func (t *Tracker) hasStateLocked(service docker.Service) bool {
+	return slices.ContainsFunc(t.listed, func(c docker.ServiceContainer) bool {
+		hasState := len(c.Data) > 0 || workload.CopyRole(c.Labels) == workload.CopyPrimary
+		return hasState && t.ownerLocked(c).Service == service
+	})
 }

@@ -36,6 +36,8 @@ func TestRefusedPromotionChangesNothing(t *testing.T) {
 	queue, replica, onBridge := db("queue", ""), db("replica", "replica"), db("bridged", "")
 	queue.Service.Name, replica.Service.Name, onBridge.Service.Name = "queue", "cache", "local"
 	onBridge.Endpoints = []docker.Endpoint{{Network: "bridge"}}
+	web := db("web", "")
+	web.Service.Name, web.Data = "web", nil
 	isLive := func(host mesh.Host, container string) bool {
 		return host.Record.Nickname == "host1" && container == "one"
 	}
@@ -45,16 +47,50 @@ func TestRefusedPromotionChangesNothing(t *testing.T) {
 		"missing": "no container missing",
 		"replica": "is labelled weft.copy=replica",
 		"bridged": "is on no weft network",
+		"web":     "has no writable volume or directory",
 	} {
 		host1, host2 := newHosts(t)
 		host1.has(db("one", ""))
-		host2.containers = []docker.ServiceContainer{db("two", ""), queue, replica, onBridge}
+		host2.containers = []docker.ServiceContainer{db("two", ""), queue, replica, onBridge, web}
 
 		_, err := host2.Promote(t.Context(), []string{"queue", container}, isLive)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("promoting %s returns %v, want %q", container, err, want)
 		}
 		host1.expectRoles("host1:home")
+	}
+}
+
+// A promotion of a service without state would take the name from copies that no host has announced.
+func TestOnlyServicesWithStateArePromoted(t *testing.T) {
+	bare := func(name, role string) docker.ServiceContainer {
+		c := db(name, role)
+		c.Data = nil
+		return c
+	}
+	sidecar := db("side", "")
+	sidecar.Service.Name, sidecar.NetworkOf, sidecar.Endpoints = "side", "two", nil
+
+	type containers = []docker.ServiceContainer
+	for name, tt := range map[string]struct {
+		there    docker.ServiceContainer
+		here     containers
+		promoted bool
+	}{
+		"no copy has state":        {bare("one", ""), containers{bare("two", "")}, false},
+		"the other is a replica":   {db("one", "replica"), containers{bare("two", "")}, false},
+		"only the other has state": {db("one", ""), containers{bare("two", "")}, true},
+		"only this one has state":  {bare("one", ""), containers{db("two", "")}, true},
+		"its sidecar has state":    {bare("one", ""), containers{bare("two", ""), sidecar}, true},
+		"it is labelled primary":   {bare("one", ""), containers{bare("two", "primary")}, true},
+	} {
+		host1, host2 := newHosts(t)
+		host1.has(tt.there)
+		host2.containers = tt.here
+
+		if _, err := host2.Promote(t.Context(), []string{"two"}, nil); (err == nil) != tt.promoted {
+			t.Errorf("%s: got %v, want promoted = %v", name, err, tt.promoted)
+		}
 	}
 }
 

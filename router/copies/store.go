@@ -59,7 +59,7 @@ func (t *Tracker) load() error {
 	} else if err != nil {
 		// The state file may be an old one, in which a superseded copy is still the home.
 		return &api.Error{
-			Msg: "read " + RecordsFile + " in the state directory",
+			Msg: "read " + filepath.Join(t.opts.Dir, RecordsFile),
 			Err: err,
 			HintText: "delete that file to use the copy in the state file, and then check `weft status homes`, " +
 				"because a restored state file lacks the latest promotions",
