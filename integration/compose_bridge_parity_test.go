@@ -269,10 +269,17 @@ func TestSameAsDockerBridge(t *testing.T) {
 	}
 	t.Run("internal", func(t *testing.T) { testInternalDNS(t, named("shop-db-1"), up) })
 	t.Run("canonical name", func(t *testing.T) {
-		for addr := range named("shop-web-1").addrs {
-			out, err := named("shop-proxy-1").dig("@127.0.0.11", "+short", "-x", addr)
-			if err != nil || !strings.HasPrefix(out, "shop-web-1.weft.local.\n") {
-				t.Errorf("reverse lookup of %s: %v; want shop-web-1.weft.local. first:\n%s", addr, err, out)
+		// Each client shares one network with web, and learns nothing about the other.
+		for client, shared := range map[string]string{"shop-proxy-1": "shop_front", "shop-db-1": "shop_back"} {
+			for addr, network := range named("shop-web-1").addrs {
+				want := ""
+				if strings.TrimSuffix(network, "/IPv6") == shared {
+					want = "shop-web-1.weft.local."
+				}
+				out, err := named(client).dig("@127.0.0.11", "+short", "-x", addr)
+				if first, _, _ := strings.Cut(out, "\n"); err != nil || first != want {
+					t.Errorf("%s: reverse lookup of %s on %s: %v; want %q first:\n%s", client, addr, network, err, want, out)
+				}
 			}
 		}
 	})

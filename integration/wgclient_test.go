@@ -429,7 +429,9 @@ func (l *clientLab) isRemoved(t *testing.T) {
 	resolves(t, l.other, 10*time.Second, "laptop.weft.local")
 	pingsSoon(t, l.near, l.far.addr)
 	empty()
-	if left := sh(t, l.gateway, "nft list table inet weft; ls /run/weft"); strings.Contains(left, "client") {
+	// Every host has the rules for the public clients of published ports.
+	left := strings.ReplaceAll(sh(t, l.gateway, "nft list table inet weft; ls /run/weft"), "public client", "")
+	if strings.Contains(left, "client") {
 		t.Errorf("the last client has left rules or reservations:\n%s", left)
 	}
 	refused(t, l.gateway, []string{"client", "rm", "laptop"}, `no client named "laptop"`)
