@@ -91,8 +91,7 @@ func (h *host) startRouter(isNewcomer bool) {
 		Dir:      h.dir,
 		Newcomer: isNewcomer,
 		Log:      slog.New(slog.DiscardHandler),
-		OnMesh:   func(docker.Endpoint) bool { return true },
-		IsAbsent: func(id string) bool { return h.unmounted && h.container != nil && h.container.ID == id },
+		Attached: h,
 		Loops:    &fakecore.Loops{OnChange: func(core.Cause) { h.changed = true }},
 		Now:      h.now,
 	})
@@ -195,4 +194,10 @@ func (h *host) Append(drafts ...oplog.Draft) ([]oplog.Entry, error) {
 		h.logs[h.self.ID] = append(log, h.signer.EntryAt(h.w.outer, 1, uint64(len(log)+2), d.Kind, d.Payload))
 	}
 	return nil, nil
+}
+
+func (h *host) OnMesh(docker.Endpoint) bool { return true }
+
+func (h *host) IsAbsent(id string) bool {
+	return h.unmounted && h.container != nil && h.container.ID == id
 }

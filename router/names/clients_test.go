@@ -28,12 +28,12 @@ func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
 		return nil
 	}
 	nk, err := New(withIdleHooks(Options{
-		Log:     slog.New(slog.DiscardHandler),
-		File:    db,
-		Domain:  "weft.local",
-		Gateway: gateway,
-		DNS:     dnsOpts,
-		Clients: list,
+		Log:      slog.New(slog.DiscardHandler),
+		File:     db,
+		Domain:   "weft.local",
+		Gateway:  gateway,
+		DNS:      dnsOpts,
+		Attached: clientList(list),
 	}))
 	if err != nil {
 		t.Fatal(err)
@@ -83,3 +83,9 @@ func TestSenderIsKnownByEachAddress(t *testing.T) {
 		t.Errorf("the namespaces were entered %d times, want once each", reads)
 	}
 }
+
+// clientList implements Attached on a host without Docker's bridge.
+type clientList func() map[string]*dns.Client
+
+func (l clientList) Bridge() netip.Addr              { return netip.Addr{} }
+func (l clientList) Clients() map[string]*dns.Client { return l() }

@@ -22,7 +22,7 @@ func (n *Names) Listening() []netip.AddrPort {
 	}
 
 	out := []netip.AddrPort{netip.AddrPortFrom(n.opts.Gateway, 53)}
-	if bridge := n.opts.Bridge(); bridge.IsValid() {
+	if bridge := n.opts.Attached.Bridge(); bridge.IsValid() {
 		out = append(out, netip.AddrPortFrom(bridge, 53))
 	}
 	return out
