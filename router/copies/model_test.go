@@ -319,8 +319,8 @@ func (w *world) down(h *host) {
 	h.dockerEvent()
 }
 
-// deleteData runs `docker compose down -v`. The latest home must have heard of the outdated copies, which it goes on to
-// supersede. A stray copy that has not yielded yet would rightly become the home.
+// deleteData runs `docker compose down -v`. The latest home must have heard of the outdated copies, so that it keeps
+// superseding them. A stray copy that has not yielded yet would rightly become the home.
 func (w *world) deleteData(h *host) {
 	mayRevive := func(other *host) bool {
 		isUnheard := len(h.logs[other.self.ID]) < len(other.logs[other.self.ID])
