@@ -34,7 +34,7 @@ var features = [][]string{
 	{"addrspace", "copies", "subnetroutes"},
 	{"networks"},
 	{"tunnel", "multicast"},
-	{"replicated"},
+	{"replicated", "meshquery"},
 	{"core", "payload", "statefile", "accessrule", "webui", "names/dnsrewrite"},
 }
 

@@ -1,0 +1,188 @@
+package meshquery
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"weft/api/report"
+	"weft/mesh"
+	"weft/peer"
+)
+
+const (
+	// answerTimeout is how long a host may take, in addition to the time that the call spends on the network.
+	answerTimeout = time.Second
+	// callTrips is the number of round trips in a call: one to connect, and one for the request.
+	callTrips = 2
+	// maxRTT limits how far a slow or malicious host can extend the wait.
+	maxRTT = 2 * time.Second
+	// SharedFor is how long AskShared reuses the other hosts' answers, counted from the time of asking.
+	SharedFor = 3 * time.Second
+
+	// unknownCall begins the error of a release that lacks the RPC or the topic.
+	unknownCall = "unknown call"
+)
+
+// Answer holds one host's rows.
+type Answer[Row any] struct {
+	HostID peer.ID // the host that the session has authenticated
+	Host   string  // its nickname
+	Self   bool
+	Rows   []Row // must not be modified
+}
+
+// Topic is a query that every host answers with rows, given arguments of type Args.
+type Topic[Args, Row any] struct {
+	service *Service
+	name    string
+	local   func(context.Context, Args) []Row
+
+	mu     sync.Mutex
+	shared map[string]func() ([]Answer[Row], report.Gaps) // by encoded arguments; each waits for one round of calls
+}
+
+// Register adds a topic. It must be called before the router serves RPCs.
+//
+// local returns this host's rows, with the most important first, because a long answer loses its end. It must change
+// nothing, return when its context ends, and distrust its arguments, which may come from another host.
+func Register[Args, Row any](s *Service, name string, local func(context.Context, Args) []Row) *Topic[Args, Row] {
+	s.topics[name] = func(ctx context.Context, encoded []byte) (any, error) {
+		var args Args
+		if err := json.Unmarshal(encoded, &args); err != nil {
+			return nil, err
+		}
+		return local(ctx, args), nil
+	}
+	return &Topic[Args, Row]{
+		service: s,
+		name:    name,
+		local:   local,
+		shared:  map[string]func() ([]Answer[Row], report.Gaps){},
+	}
+}
+
+// Ask asks all hosts in parallel. The first answer is this host's, which is neither bounded nor cleaned, and the others
+// follow by nickname. Each other host has an answer, a gap or, if its answer was truncated, both.
+func (t *Topic[Args, Row]) Ask(ctx context.Context, args Args) ([]Answer[Row], report.Gaps) {
+	return t.AskEach(ctx, func(peer.ID) Args { return args })
+}
+
+// AskEach is like Ask, with other arguments for each host, such as a cursor. It calls argsFor concurrently.
+func (t *Topic[Args, Row]) AskEach(ctx context.Context, argsFor func(peer.ID) Args) ([]Answer[Row], report.Gaps) {
+	return t.withOwn(ctx, argsFor(t.service.state.Mesh().Self), func() ([]Answer[Row], report.Gaps) {
+		return t.askOthers(ctx, argsFor)
+	})
+}
+
+// AskShared is like Ask, but callers with equal arguments share the other hosts' answers for SharedFor. So any number
+// of open pages costs those hosts no more than one. This host's answer is always current.
+func (t *Topic[Args, Row]) AskShared(ctx context.Context, args Args) ([]Answer[Row], report.Gaps) {
+	encoded, _ := json.Marshal(args) // askHost reports a failure
+	key := string(encoded)
+
+	t.mu.Lock()
+	round := t.shared[key]
+	if round == nil {
+		// The round outlives a caller that gives up, because others may be waiting for it.
+		round = sync.OnceValues(func() ([]Answer[Row], report.Gaps) {
+			return t.askOthers(context.WithoutCancel(ctx), func(peer.ID) Args { return args })
+		})
+		t.shared[key] = round
+		time.AfterFunc(SharedFor, func() {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			delete(t.shared, key)
+		})
+	}
+	t.mu.Unlock()
+	return t.withOwn(ctx, args, round)
+}
+
+// AskSelf returns only this host's answer, for callers who may not see the others'.
+func (t *Topic[Args, Row]) AskSelf(ctx context.Context, args Args) Answer[Row] {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	state := t.service.state.Mesh()
+	self, _ := state.Host(state.Self)
+	return Answer[Row]{HostID: state.Self, Host: nameOf(self), Self: true, Rows: t.local(ctx, args)}
+}
+
+// withOwn computes this host's answer while it waits for the others, and puts it before them.
+func (t *Topic[Args, Row]) withOwn(
+	ctx context.Context, args Args, others func() ([]Answer[Row], report.Gaps),
+) ([]Answer[Row], report.Gaps) {
+	own := make(chan Answer[Row], 1)
+	go func() { own <- t.AskSelf(ctx, args) }()
+	answers, gaps := others()
+	return append([]Answer[Row]{<-own}, answers...), slices.Clone(gaps)
+}
+
+func (t *Topic[Args, Row]) askOthers(
+	ctx context.Context, argsFor func(peer.ID) Args,
+) (answers []Answer[Row], gaps report.Gaps) {
+	members, _ := t.service.state.Members()
+	members = slices.SortedStableFunc(slices.Values(members), func(a, b mesh.Host) int {
+		return cmp.Compare(nameOf(a), nameOf(b))
+	})
+
+	rows, reasons := make([][]Row, len(members)), make([]string, len(members))
+	var wg sync.WaitGroup
+	for i, h := range members {
+		wg.Go(func() { rows[i], reasons[i] = t.askHost(ctx, h, argsFor(h.ID)) })
+	}
+	wg.Wait()
+
+	for i, h := range members {
+		if reasons[i] == "" || reasons[i] == report.GapTruncated {
+			answers = append(answers, Answer[Row]{HostID: h.ID, Host: nameOf(h), Rows: rows[i]})
+		}
+		if reasons[i] != "" {
+			gaps = append(gaps, report.Gap{HostID: h.ID.String(), Host: nameOf(h), Reason: reasons[i]})
+		}
+	}
+	return answers, gaps
+}
+
+// askHost returns another host's rows, and the reason of a gap if they are missing or incomplete.
+func (t *Topic[Args, Row]) askHost(ctx context.Context, h mesh.Host, args Args) (rows []Row, gapReason string) {
+	transport := t.service.transport
+	mayRun := h.Liveness == mesh.Alive || h.Liveness == mesh.Unseen
+	if !mayRun || transport.IsUnresponsive(h.ID) {
+		return nil, report.GapOff
+	}
+
+	encoded, err := json.Marshal(args)
+	if err != nil {
+		return nil, report.GapNoAnswer
+	}
+	body, _ := json.Marshal(request{Topic: t.name, Args: encoded}) // valid JSON always encodes
+
+	// Sessions and gossip both measure the RTT, and either may not have done so yet.
+	rtt := min(max(transport.RTT(h.ID), h.RTT), maxRTT)
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout+callTrips*rtt)
+	defer cancel()
+	body, err = transport.Call(ctx, h.ID, Method, body)
+	if refusal, ok := errors.AsType[*mesh.CallError](err); ok && strings.HasPrefix(refusal.Text, unknownCall) {
+		return nil, report.GapOlder
+	}
+	if err != nil {
+		return nil, report.GapNoAnswer
+	}
+
+	truncated, err := decodeReply(body, &rows)
+	switch {
+	case err != nil:
+		return nil, report.GapNoAnswer
+	case truncated:
+		return rows, report.GapTruncated
+	}
+	return rows, ""
+}
+
+func nameOf(h mesh.Host) string { return cmp.Or(h.Record.Nickname, h.ID.String()) }
