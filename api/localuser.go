@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 
 	"weft/internal/procnet"
@@ -19,12 +20,25 @@ import (
 // This file decides which local users may call the read-only routes. TCP carries no credentials, but the other end of
 // a loopback connection is a socket of this host. With ssh -L, it belongs to the user who has logged in.
 
+// privilegeKey is the context key of a func() bool that examines a caller whom Options.AllUsers has admitted.
+type privilegeKey struct{}
+
+// IsPrivileged reports whether the caller is root or a user of Docker, as every caller is without Options.AllUsers.
+// Only such a caller may see what other hosts answer to a query.
+func (r *Request) IsPrivileged() bool {
+	examine, unexamined := r.httpRequest.Context().Value(privilegeKey{}).(func() bool)
+	return !unexamined || examine()
+}
+
+// admitAnyUser marks a request whose caller has not been examined. That is expensive, so it waits until a handler asks.
+func (o Options) admitAnyUser(r *http.Request) *http.Request {
+	examine := sync.OnceValue(func() bool { return o.admitsCaller(r) })
+	return r.WithContext(context.WithValue(r.Context(), privilegeKey{}, examine))
+}
+
 // admitsCaller reports whether a request on the loopback address comes from root, from the router's own user, or from a
 // process that may connect to Docker's socket.
 func (o Options) admitsCaller(r *http.Request) bool {
-	if o.AllUsers {
-		return true
-	}
 	uid, inode := findCaller(r)
 	if uid == "0" || uid == strconv.Itoa(os.Geteuid()) {
 		return true

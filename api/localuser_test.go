@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"net"
 	"os"
@@ -14,6 +15,13 @@ import (
 
 	"weft/dev/testenv"
 )
+
+func refuseUnprivileged(ctx context.Context, r *Request) (any, error) {
+	if r.IsPrivileged() {
+		return "", nil
+	}
+	return refuseUser(ctx, r)
+}
 
 func TestLocalUsers(t *testing.T) {
 	testenv.NeedRoot(t)
@@ -42,6 +50,9 @@ func TestLocalUsers(t *testing.T) {
 		{closedDirectory, plain, 0o666, false, "/both", "403"},
 		{"no Docker", member, 0, false, "/both", "403"},
 		{"all users", plain, 0o660, true, "/both", "200"},
+		{"all users are not privileged", plain, 0o660, true, "/privileged", "403"},
+		{"Docker's users stay privileged", member, 0o660, true, "/privileged", "200"},
+		{"an examined caller is privileged", member, 0o660, false, "/privileged", "200"},
 		{"the metrics", plain, 0o660, false, "/metrics", "200"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -63,6 +74,7 @@ func TestLocalUsers(t *testing.T) {
 				docker = link
 			}
 			opts := Options{Routes: routes(), HTTPAddr: "127.0.0.1:0", DockerSocket: docker, AllUsers: test.allUsers}
+			opts.Routes = append(opts.Routes, Route{"GET", "/privileged", true, refuseUnprivileged})
 			_, socket := start(t, opts)
 			addr, _ := readAddressFile(socket)
 			_, port, _ := net.SplitHostPort(addr)

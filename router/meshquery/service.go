@@ -10,7 +10,7 @@
 // names the hosts that have not answered.
 //
 // Any member may ask, so rows must contain no secret, and no WireGuard client's key or endpoint. An API route may ask
-// only for a caller who is root or a user of Docker.
+// only for a caller who is root or a user of Docker: see api.Request.IsPrivileged, and [Topic.AskSelf] for the others.
 //
 // Requests and rows travel as JSON between releases, so their fields need tags, and must never change their meaning.
 // Another host's rows are untrusted. This package bounds their size and makes each string one short line of text. Their
