@@ -20,8 +20,8 @@ import (
 //go:embed files
 var files embed.FS
 
-// Events are sent once a second. If building an update is slow, as in a large mesh, the router sends only heartbeats
-// for pauseFactor times as long as it took, up to maxInterval.
+// Updates are sent once a second. If building them is slow, as in a large mesh, the router sends only heartbeats for
+// pauseFactor times as long as one takes, up to maxInterval.
 const (
 	minInterval = time.Second
 	pauseFactor = 20
@@ -86,14 +86,17 @@ func watchViewModel(currentReport func() report.Report) api.Stream {
 	return func(ctx context.Context, write func(any) error) error {
 		began := time.Now()
 		shown := viewModelOf(currentReport())
+		var took time.Duration
 		for event := any(shown); ; {
-			// The pause depends on how long the event took to build, without the time spent on a slow client.
-			took := time.Since(began)
+			// The pause depends on the faster of the last two updates, without the time spent on a slow client. A
+			// single slow one means that the router was suspended or is catching up, so more changes are about to come.
+			previous := took
+			took = time.Since(began)
 			if err := write(event); err != nil {
 				return err
 			}
 
-			for pause := min(pauseFactor*took, maxInterval); ; pause -= minInterval {
+			for pause := min(pauseFactor*min(took, previous), maxInterval); ; pause -= minInterval {
 				if wait.Sleep(ctx, minInterval) != nil {
 					return nil
 				}

@@ -54,6 +54,43 @@ func TestRestartingRouterIsNotLive(t *testing.T) {
 	})
 }
 
+// A router that was suspended while it built a report is not slow, and has much to catch up on.
+func TestOneSlowReportCausesNoPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reports := 0
+		suspendedOnce := func() report.Report {
+			if reports++; reports == 2 {
+				time.Sleep(20 * time.Second)
+			}
+			return report.Report{}
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_ = watchViewModel(suspendedOnce)(ctx, func(event any) error {
+			if event == nil {
+				t.Fatalf("a heartbeat follows report %d", reports)
+			}
+			return nil
+		})
+	})
+}
+
+func TestHeartbeatsAreNotLive(t *testing.T) {
+	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
+	r := newRouter(t, generated(3, 3, 0))
+	r.run(t)
+	defer func() { r.stop() }()
+
+	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
+	browser.Await(t, ctx, isLive)
+	// From now on, each event is a heartbeat.
+	run(t, ctx, `window.parse = JSON.parse; JSON.parse = () => null`)
+	browser.Await(t, ctx, `document.querySelector("#live").innerText.startsWith("the router is busy; last data from")`)
+	run(t, ctx, `JSON.parse = parse`)
+	browser.Await(t, ctx, isLive)
+}
+
 // A router that is slow to build its report sends fewer updates, but is never silent for long.
 func TestHeartbeatsFillPauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -75,7 +112,7 @@ func TestHeartbeatsFillPauses(t *testing.T) {
 			}
 			return nil
 		})
-		if want := []bool{false, true, true, true, false, true}; err != nil || !slices.Equal(isHeartbeat, want) {
+		if want := []bool{false, false, true, true, true, false}; err != nil || !slices.Equal(isHeartbeat, want) {
 			t.Errorf("heartbeats: %v, error %v; want %v", isHeartbeat, err, want)
 		}
 	})

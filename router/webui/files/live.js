@@ -2,13 +2,15 @@
 
 // The router sends an event every second, so a longer silence means that the data is old.
 const staleAfter = 4000;
+const delayedAfter = 2500; // the age from which data is no longer live, although heartbeats arrive
 const reconnectAfter = 30000; // leaves time for a large snapshot on a slow link
 
-// follow calls changed(picture) after each update, and stale() when updates cease. It disconnects while the tab is
-// hidden, so that the router does no work.
-export function follow(url, changed, stale) {
+// follow calls changed(picture) after each update, delayed() while only heartbeats arrive, and stale() when those cease
+// too. It disconnects while the tab is hidden, so that the router does no work.
+export function follow(url, changed, delayed, stale) {
   let source;
   let picture;
+  let updatedAt;
   let timers = [];
 
   function heard() {
@@ -24,7 +26,11 @@ export function follow(url, changed, stale) {
     source.onmessage = (event) => {
       heard();
       const patch = JSON.parse(event.data);
-      if (!patch) return; // a heartbeat
+      if (!patch) { // a heartbeat
+        if (performance.now() - updatedAt > delayedAfter) delayed();
+        return;
+      }
+      updatedAt = performance.now();
       picture = merge(picture, patch);
       changed(picture);
     };

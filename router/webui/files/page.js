@@ -130,7 +130,7 @@ follow("page/watch", (now) => {
   picture = now;
   all = lists(picture, traffic, performance.now());
   render();
-}, () => stale("no response from the router"));
+}, () => stale("the router is busy", "delayed"), () => stale("no response from the router"));
 
 // ask polls the links of the selected host, or of all hosts in a small mesh. The resulting views and errors are kept
 // in asked, by peer ID. It uses no stream, because all windows of a browser share six connections to the router.
@@ -158,9 +158,10 @@ async function ask(chosen) {
   render();
 }
 
-// stale warns that the page is not up to date.
-function stale(why) {
-  document.body.className = "lost";
+// stale warns that the page is not up to date. A page that is only delayed is not dimmed, or it would blink in a very
+// large mesh.
+function stale(why, kind = "lost") {
+  document.body.className = kind;
   const time = received?.toLocaleString([], { dateStyle: "short", timeStyle: "medium" });
   text(at("live"), time ? `${why}; last data from ${time}` : why);
 }
