@@ -32,6 +32,39 @@ func TestTabAndSearchSurviveReload(t *testing.T) {
 	})
 }
 
+func TestPathFilter(t *testing.T) {
+	atEachWidth(t, crowded(), func(t *testing.T, ctx context.Context, _ *router) {
+		const isFiltered = `document.querySelector("#ways .direct")?.ariaPressed === "true" &&
+			["hosts", "containers", "networks", "clients", "routes", "denied"]
+				.map((list) => document.querySelector("#tabs ." + list + " b").innerText).join() === "2,4,2,1,1,1" &&
+			document.querySelector("#note").innerText === "Filtered by path: direct."`
+		browser.Do(t, ctx, chromedp.Click("#ways .direct"))
+		browser.Await(t, ctx, isFiltered)
+		browser.Do(t, ctx, chromedp.Reload())
+		browser.Await(t, ctx, isFiltered)
+	})
+}
+
+func TestBackRestoresTheSearch(t *testing.T) {
+	atEachWidth(t, generated(3, 24, 0), func(t *testing.T, ctx context.Context, _ *router) {
+		shows := func(text string) string {
+			return `document.querySelector("#find").value === "` + text + `" && !document.querySelector("#lists").hidden &&
+				document.querySelector("#containers tbody tr")?.innerText.startsWith("` + text + `")`
+		}
+		search(t, ctx, "shop")
+		browser.Await(t, ctx, shows("shop"))
+		browser.Do(t, ctx, chromedp.Click("#containers tbody a"))
+		browser.Await(t, ctx, `document.activeElement.id === "card"`)
+		search(t, ctx, "mail")
+		browser.Await(t, ctx, shows("mail"))
+
+		run(t, ctx, `history.go(-2)`)
+		browser.Await(t, ctx, shows("shop"))
+		run(t, ctx, `history.go(2)`)
+		browser.Await(t, ctx, shows("mail"))
+	})
+}
+
 // Many rows link to the same host.
 func TestEscapeReturnsToTheRow(t *testing.T) {
 	atEachWidth(t, generated(3, 90, 0), func(t *testing.T, ctx context.Context, _ *router) {

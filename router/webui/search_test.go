@@ -16,7 +16,9 @@ func TestSearch(t *testing.T) {
 		}{
 			{"db.weft.local", 2, 2, 1, 1},
 			{"DB.weft.local.", 2, 2, 1, 1},
-			{"db.shop_default.weft.local", 0, 0, 1, 0},
+			{"db.shop_default", 2, 0, 1, 1},
+			{"db.other_network", 0, 0, 0, 0},
+			{"db.shop_default.weft.local", 2, 0, 1, 1},
 			{"unhealthy", 2, 2, 1, 0},
 			{"healthy 123-17", 0, 0, 0, 0},
 			{"shop-frontend-1", 1, 0, 1, 1},

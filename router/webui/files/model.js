@@ -57,7 +57,7 @@ export function lists(picture, traffic, now) {
     hostName: nameOf(host),
     id: c.ID,
     name: c.Name,
-    names: (c.Names ?? []).map(qualified).join(" "),
+    names: (c.Names ?? []).flatMap((name) => [name, ...(c.Networks ?? []).map((n) => `${name}.${n}`)]).map(qualified).join(" "),
     networks: (c.Networks ?? []).join(", "),
     addresses: [...(c.Addresses ?? []), ...(c.IPv6Addresses ?? [])].join(", "),
     state: c.Health,

@@ -1,5 +1,5 @@
-// The UI's state and rendering. The selected host is in the URL fragment, so that Back returns to the list. The tab
-// and the search are in the query, so that they survive a reload.
+// The UI's state and rendering. The selected host is in the URL fragment, so that Back returns to the list. The tab,
+// the search and the path filter are in the query, so that they survive a reload and follow Back.
 
 import { follow, get } from "./live.js";
 import { between, bytes, found, lists, ms, percent, rate, seenFrom, Traffic, ways } from "./model.js";
@@ -97,6 +97,8 @@ const tables = {
   routes: new Table(at("routes"), ofRoute, render),
   denied: new Table(at("denied"), ofDenial, render),
 };
+// The path filter selects hosts, so it applies only to the lists in which each row belongs to one host.
+const filteredByPath = ["hosts", "containers", "names", "services", "homes"];
 const onCard = {
   containers: new Table(at("card-containers"), ofContainer, render),
   names: new Table(at("card-names"), ofName, render),
@@ -108,15 +110,14 @@ const traffic = new Traffic();
 let picture; // the latest snapshot
 let received; // when it arrived
 let all; // the same as lists
-const opened = new URLSearchParams(location.search);
-let isPicked = Object.hasOwn(tables, opened.get("tab")); // the user wants this table, even if it has no match
-let list = isPicked ? opened.get("tab") : "hosts"; // the selected table
+let isPicked; // the user wants this table, even if it has no match
+let list; // the selected table
 let opener; // the link in a list that has opened the card
-let way = ""; // the path filter; "": all hosts
+let way; // the path filter; "": all hosts
 let pointed = ""; // the host under the mouse
 let asked = {}; // see ask
 let shownNotices = "";
-at("find").value = opened.get("q") ?? "";
+restore();
 
 follow("page/watch", (now) => {
   if (picture && picture.Version !== now.Version) location.reload(); // the router was upgraded
@@ -180,8 +181,10 @@ function render() {
   const seen = asked.views.get(chosen?.host) ?? all.hosts;
   const wayTo = new Map(seen.map((h) => [h.host, h.way]));
   const ofWay = (x) => !way || wayTo.get(x.host) === way;
-  for (const name of Object.keys(hit)) hit[name] = hit[name].filter(ofWay);
-  const hosts = new Set(Object.values(hit).flat().map((x) => x.host));
+  for (const name of filteredByPath) hit[name] &&= hit[name].filter(ofWay); // an empty list may have no tab
+  const hosts = new Set(Object.values(hit).flat().filter(ofWay).map((x) => x.host));
+  const shown = isPicked || hit[list].length > 0 ? list : Object.keys(hit).find((name) => hit[name].length > 0) ?? list;
+  remember(shown);
 
   header();
   text(at("view"), "Paths from " + seen.find((h) => h.way === "self").hostName);
@@ -196,24 +199,32 @@ function render() {
     card(chosen);
     return;
   }
-  const shown = isPicked || hit[list].length > 0 ? list : Object.keys(hit).find((name) => hit[name].length > 0) ?? list;
   buttons("tabs", Object.keys(hit).map((name) => [name, name[0].toUpperCase() + name.slice(1), size(name, hit[name])]), shown, (name) => { list = name; isPicked = true; });
-  remember(shown);
-  text(at("note"), note(shown));
+  const filter = way && filteredByPath.includes(shown) ? `Filtered by path: ${ways[way]}.` : "";
+  text(at("note"), [filter, note(shown)].filter(Boolean).join(" "));
   for (const [name, table] of Object.entries(tables)) {
     at(name).hidden = name !== shown;
     if (name === shown) table.show(hit[name]);
   }
 }
 
-// remember keeps the tab and the search in the URL.
+// remember keeps the tab, the search and the path filter in the URL.
 function remember(tab) {
   const url = new URL(location);
-  for (const [name, value] of [["tab", isPicked || tab !== "hosts" ? tab : ""], ["q", at("find").value]]) {
+  for (const [name, value] of [["tab", isPicked || tab !== "hosts" ? tab : ""], ["q", at("find").value], ["path", way]]) {
     if (value) url.searchParams.set(name, value);
     else url.searchParams.delete(name);
   }
   if (url.href !== location.href) history.replaceState(null, "", url);
+}
+
+// restore reads what remember has written.
+function restore() {
+  const query = new URLSearchParams(location.search);
+  isPicked = Object.hasOwn(tables, query.get("tab"));
+  list = isPicked ? query.get("tab") : "hosts";
+  way = Object.hasOwn(ways, query.get("path")) ? query.get("path") : "";
+  at("find").value = query.get("q") ?? "";
 }
 
 // note says what a list leaves out.
@@ -344,7 +355,8 @@ function text(element, value) {
 }
 
 at("find").oninput = () => {
-  if (chosenHost()) location.hash = ""; // search results are in the lists
+  // Search results are in the lists. Setting the hash would fire popstate, which restores the previous search.
+  if (chosenHost()) history.pushState(null, "", location.pathname + location.search);
   isPicked = false;
   render();
 };
@@ -361,6 +373,10 @@ addEventListener("hashchange", (event) => {
   const link = opener ?? [...at("hosts").querySelectorAll("a")].find((a) => a.hash === hash);
   opener = undefined;
   if (document.activeElement !== at("find")) link?.focus();
+});
+addEventListener("popstate", () => {
+  restore();
+  render();
 });
 addEventListener("resize", render);
 addEventListener("keydown", (event) => {
