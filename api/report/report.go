@@ -110,6 +110,8 @@ type Router struct {
 
 	// JustStarted means that the router has not yet had the time to reach all hosts. It is only for the web UI.
 	JustStarted bool `json:"-"`
+	// JustJoined holds the IDs of the new members that it has not yet had the time to reach, also for the web UI.
+	JustJoined []string `json:"-"`
 
 	// WaitsForPrivate means that the host has not joined, and that all addresses that it waits for are private.
 	WaitsForPrivate bool `json:"WaitsForPrivate,omitempty"`

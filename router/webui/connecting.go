@@ -9,15 +9,18 @@ import (
 // connecting is the state of a host that the router has not yet had the time to reach, and the kind of its path.
 const connecting = "connecting"
 
-// isAwaited reports whether the router has just started, and has no sign that a host is down.
+// isAwaited reports whether the router has just started or a host has just joined, and there is no sign that the host
+// is down.
 func isAwaited(router report.Router, p report.Peer) bool {
-	return router.JustStarted && p.Error == "" && (p.State == report.PeerUnseen || p.State == report.PeerAlive)
+	isNew := router.JustStarted || slices.Contains(router.JustJoined, p.ID)
+	return isNew && p.Error == "" && (p.State == report.PeerUnseen || p.State == report.PeerAlive)
 }
 
 // withAwaitedUnknown returns a report in which the containers of awaited hosts are not unreachable. Their health is
 // unknown until their host has a tunnel.
 func withAwaitedUnknown(rep report.Report) report.Report {
-	if rep.DNS == nil || !rep.Router.JustStarted {
+	anyNew := rep.Router.JustStarted || len(rep.Router.JustJoined) > 0
+	if rep.DNS == nil || !anyNew {
 		return rep
 	}
 

@@ -36,6 +36,26 @@ func TestOnlyAwaitedHostsAreSpared(t *testing.T) {
 	}
 }
 
+// The router has run for long, and hears of a new member before it has a tunnel to it.
+func TestJoiningHostIsNoOutage(t *testing.T) {
+	const outage = "fra-01 is unreachable; search has no replica"
+	for name, tt := range map[string]struct {
+		state  string
+		joined int // the index of the new member
+		want   string
+	}{
+		"it joins":           {report.PeerAlive, 1, ""},
+		"it joins and fails": {report.PeerFailed, 1, outage},
+		"another host joins": {report.PeerAlive, 0, outage},
+	} {
+		r := justStarted(tt.state)
+		r.Router.JustStarted, r.Router.JustJoined = false, []string{r.Router.Peers[tt.joined].ID}
+		if got := viewModelOf(r).Outage; got != tt.want {
+			t.Errorf("%s: the outage is %q, want %q", name, got, tt.want)
+		}
+	}
+}
+
 // A host that has not been seen yet is not unreachable, until the router has had the time to reach it.
 func TestUnseenHostIsConnecting(t *testing.T) {
 	atEachWidth(t, justStarted(report.PeerUnseen), func(t *testing.T, ctx context.Context, r *router) {

@@ -115,8 +115,8 @@ func viewModelOf(rep report.Report) viewModel {
 	}
 
 	model.addHosts(rep)
-	// Just after a start, other hosts are still connecting. Their containers are shown with unknown health, rather than
-	// as unreachable.
+	// Just after a start or a join, hosts are still connecting. Their containers are shown with unknown health, rather
+	// than as unreachable.
 	model.addContainers(withAwaitedUnknown(rep))
 	return model
 }
