@@ -304,6 +304,8 @@ type DNSEntry struct {
 	Peer      string     `json:"Peer"`           // peer ID of the host that registered it
 	Hidden    bool       `json:"Hidden"`         // omitted from answers, because its host has failed or stopped
 	Unhealthy bool       `json:"Unhealthy"`      // its health check fails; returned only if no replica is healthy
+	// InGrace means that it has been Unhealthy for no longer than a planned start or stop takes. It is for the web UI.
+	InGrace bool `json:"-"`
 	// Check is the health check of a name without a container, and CheckError is why its last probe failed. Only the
 	// host that registered the name reports them.
 	Check      string `json:"Check,omitempty"`

@@ -64,11 +64,15 @@ func TestOutageLeadsTheBanner(t *testing.T) {
 	services := len(report.Services(down, report.ServiceFilter{MainOnly: true}))
 	browser.Await(t, ctx, fmt.Sprintf(`document.querySelector("#tabs .services b").innerText === "%d"`, services))
 
-	// Without a notice, the banner is not a warning.
-	quiet := down
-	quiet.Router.Notices = nil
-	r.report.Store(&quiet)
-	browser.Await(t, ctx, leads+` && document.querySelector("#notices.calm")`)
+	// A host may be off on purpose, so that alone is no warning. A lost service is one, even without a notice.
+	hostOnly := generated(12, 11, 0)
+	hostOnly.Router.Notices = nil
+	r.report.Store(&hostOnly)
+	browser.Await(t, ctx, banner+` === "waw-03 is unreachable" && document.querySelector("#notices.calm")`)
+	lost := down
+	lost.Router.Notices = nil
+	r.report.Store(&lost)
+	browser.Await(t, ctx, leads+` && !document.querySelector("#notices.calm")`)
 
 	for _, width := range []int64{320, 390, 1000, 1280} {
 		browser.Do(t, ctx, chromedp.EmulateViewport(width, 800))

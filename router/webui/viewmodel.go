@@ -23,6 +23,7 @@ type viewModel struct {
 	Outage     string // see report.Outage
 	Stopped    string // see report.DescribeStopped
 	Unhealthy  string // see report.DescribeUnhealthy
+	Alarm      bool   // a service is lost or has failed, so the banner is a warning even without a notice
 	Waiting    []string
 	Notices    []string
 	Targets    []report.Connection            // configured targets at which no member has been reached
@@ -190,7 +191,9 @@ func (m *viewModel) addContainers(rep report.Report) {
 	withoutConnecting.Router.Peers = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool {
 		return m.Hosts[p.ID].State == connecting
 	})
-	m.Outage = report.Outage(withoutConnecting, report.LostServices(rep))
+	lost := report.LostServices(rep)
+	m.Outage = report.Outage(withoutConnecting, lost)
+	m.Alarm = len(lost) > 0 || (m.Unhealthy != "" && hasFailedService(rep))
 
 	if rep.DNS != nil {
 		m.Domain = rep.DNS.Domain
@@ -201,6 +204,13 @@ func (m *viewModel) addContainers(rep report.Report) {
 			m.Names[e.Name] = append(m.Names[e.Name], e)
 		}
 	}
+}
+
+// hasFailedService reports whether a service has no healthy replica, and one that is not merely starting or stopping.
+func hasFailedService(rep report.Report) bool {
+	rep.DNS = new(*rep.DNS)
+	rep.DNS.Entries = slices.DeleteFunc(slices.Clone(rep.DNS.Entries), func(e report.DNSEntry) bool { return e.InGrace })
+	return report.DescribeUnhealthy(report.Services(rep, report.ServiceFilter{MainOnly: true})) != ""
 }
 
 // pathKind returns how this host reaches another: "direct", "relay", "tcp", "connecting" or "none". It returns "self"

@@ -257,10 +257,9 @@ function header() {
   text(at("summary"), `${count(all.hosts.length, "host")}, ${count(all.hosts.reduce((n, h) => n + h.containers, 0), "container")}, ${sum("in")} in, ${sum("out")} out`);
   const targets = (picture.Targets ?? []).map((t) => `${t.Endpoint}: ${t.Error || t.State}`);
   const notices = [...(picture.Waiting ?? []).map((w) => "Waiting " + w), ...targets, ...(picture.Notices ?? [])];
-  if (picture.Unhealthy) notices.unshift(picture.Unhealthy);
-  at("notices").classList.toggle("calm", notices.length === 0); // a host may be off on purpose
-  if (picture.Stopped) notices.unshift(picture.Stopped);
-  if (picture.Outage) notices.unshift(picture.Outage);
+  // A host may be off on purpose, and a container may be stopped or starting.
+  at("notices").classList.toggle("calm", notices.length === 0 && !picture.Alarm);
+  notices.unshift(...[picture.Outage, picture.Unhealthy, picture.Stopped].filter(Boolean));
   at("notices").hidden = notices.length === 0;
   if (notices.join("\n") !== shownNotices) {
     shownNotices = notices.join("\n");
