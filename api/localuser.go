@@ -36,10 +36,36 @@ func (o Options) admitAnyUser(r *http.Request) *http.Request {
 	return r.WithContext(context.WithValue(r.Context(), privilegeKey{}, examine))
 }
 
+// caller is the local user at the other end of a connection. Each function looks its result up once, when a request
+// first needs it.
+type caller struct {
+	socket func() (uid, inode string) // both are empty if this host has no such socket
+	groups func() []string            // see groupsOfHolder
+}
+
+type callerKey struct{}
+
+// withCaller implements http.Server.ConnContext. It runs in the accept loop, so it looks nothing up yet.
+func withCaller(ctx context.Context, conn net.Conn) context.Context {
+	socket := sync.OnceValues(func() (uid, inode string) {
+		// An address that cannot be parsed matches no socket.
+		client, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
+		server, _ := netip.ParseAddrPort(conn.LocalAddr().String())
+		return procnet.FindOwner(client, server)
+	})
+	groups := sync.OnceValue(func() []string { return groupsOfHolder(socket()) })
+	return context.WithValue(ctx, callerKey{}, caller{socket, groups})
+}
+
 // admitsCaller reports whether a request on the loopback address comes from root, from the router's own user, or from a
-// process that may connect to Docker's socket.
+// process that may connect to Docker's socket. That permission is checked for each request, so withdrawing it also
+// affects open connections.
 func (o Options) admitsCaller(r *http.Request) bool {
-	uid, inode := findCaller(r)
+	from, known := r.Context().Value(callerKey{}).(caller)
+	if !known {
+		return false
+	}
+	uid, _ := from.socket()
 	if uid == "0" || uid == strconv.Itoa(os.Geteuid()) {
 		return true
 	}
@@ -48,7 +74,7 @@ func (o Options) admitsCaller(r *http.Request) bool {
 	if uid == "" || err != nil {
 		return false
 	}
-	groups := groupsOfHolder(uid, inode)
+	groups := from.groups()
 
 	// Connecting to a UNIX socket requires permission to write to it, and to search the directories above it.
 	admitted := groups != nil && permits(socket, uid, groups, mayWrite)
@@ -57,24 +83,6 @@ func (o Options) admitsCaller(r *http.Request) bool {
 		admitted = permits(dir, uid, groups, maySearch)
 	}
 	return admitted
-}
-
-// findCaller returns the user and the inode of the client's socket. They are empty if this host has no such socket.
-func findCaller(r *http.Request) (uid, inode string) {
-	// An address that cannot be parsed matches no socket.
-	client, _ := netip.ParseAddrPort(r.RemoteAddr)
-	server, _ := netip.ParseAddrPort(r.Context().Value(http.LocalAddrContextKey).(net.Addr).String())
-	for _, table := range []string{"tcp", "tcp6"} {
-		// Other threads may be in a container's network namespace.
-		if f, err := os.Open("/proc/thread-self/net/" + table); err == nil {
-			uid, inode = procnet.Owner(f, client, server)
-			f.Close()
-		}
-		if uid != "" {
-			break
-		}
-	}
-	return uid, inode
 }
 
 // groupFields matches the groups in /proc/PID/status that count for files: the last of Gid, and the supplementary ones.

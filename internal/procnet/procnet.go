@@ -1,5 +1,5 @@
-// Package procnet parses the kernel's tables of TCP and UDP sockets, such as /proc/net/tcp6 (proc_net_tcp.rst). It has
-// no state.
+// Package procnet parses the kernel's tables of TCP and UDP sockets, such as /proc/net/tcp6 (proc_net_tcp.rst), and
+// finds the owner of a loopback connection. It has no state.
 package procnet
 
 import (
@@ -34,9 +34,8 @@ func Listening(table io.Reader) (sockets []Socket) {
 	return sockets
 }
 
-// Owner returns the user and the inode of the socket that is connected from local to remote, or empty strings. It skips
-// a socket that its process has closed, which the kernel lists as root's.
-func Owner(table io.Reader, local, remote netip.AddrPort) (uid, inode string) {
+// ownerInTable is [FindOwner] for one table.
+func ownerInTable(table io.Reader, local, remote netip.AddrPort) (uid, inode string) {
 	// A dual-stack socket has IPv4-mapped addresses.
 	matches := func(field string, want netip.AddrPort) bool {
 		got := parseAddress(field)

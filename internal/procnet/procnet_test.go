@@ -26,7 +26,7 @@ func TestListening(t *testing.T) {
 	}
 }
 
-func TestOwner(t *testing.T) {
+func TestOwnerInTable(t *testing.T) {
 	const connections = `  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 0100007F:0050 0100007F:0001 01 0:0 0:0 0     0 0 10 1
    1: 0100007F:0001 0100007F:0051 01 0:0 0:0 0     0 0 11 1
@@ -38,7 +38,7 @@ func TestOwner(t *testing.T) {
 	// The socket with port 2 has been closed, and none has port 4.
 	for port, want := range map[uint16]string{1: "1000/12", 2: "/", 3: "1001/13", 4: "/"} {
 		client, server := netip.AddrPortFrom(loopback, port), netip.AddrPortFrom(loopback, 80)
-		if uid, inode := Owner(strings.NewReader(connections), client, server); uid+"/"+inode != want {
+		if uid, inode := ownerInTable(strings.NewReader(connections), client, server); uid+"/"+inode != want {
 			t.Errorf("port %d: got %s/%s, want %s", port, uid, inode, want)
 		}
 	}
