@@ -11,7 +11,7 @@ import (
 // with strict=true an unknown name is an error.
 func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 	if q.Query("all") == "true" {
-		all := report.Containers(h.reporter.Report())
+		all := report.Containers(h.reporter.Listing())
 		if q.WantsJSON() {
 			return all, nil
 		}
