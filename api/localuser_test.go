@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -134,5 +135,46 @@ func TestGroupsOfHolder(t *testing.T) {
 		if got := slices.Contains(groupsOfHolder(test.uid, test.inode), test.gid); got != test.want {
 			t.Errorf("%s: got %t, want %t", test.name, got, test.want)
 		}
+	}
+}
+
+// countedConn counts how often its client is looked up.
+type countedConn struct {
+	net.Conn
+	lookups int
+}
+
+func (c *countedConn) RemoteAddr() net.Addr {
+	c.lookups++
+	return c.Conn.RemoteAddr()
+}
+
+func TestCallerIsIdentifiedOnce(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	client, dialErr := net.Dial("tcp", listener.Addr().String())
+	accepted, acceptErr := listener.Accept()
+	if err := errors.Join(dialErr, acceptErr); err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	defer accepted.Close()
+
+	conn := &countedConn{Conn: accepted}
+	request := new(http.Request).WithContext(withCaller(t.Context(), conn))
+	for range 3 {
+		if !(Options{}).admitsCaller(request) {
+			t.Fatal("the router's own user is refused")
+		}
+	}
+	if conn.lookups != 1 {
+		t.Errorf("the caller was looked up %d times, want once", conn.lookups)
+	}
+
+	if (Options{}).admitsCaller(new(http.Request)) {
+		t.Error("a request without a connection is admitted")
 	}
 }
