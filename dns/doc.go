@@ -26,9 +26,9 @@
 //
 // [Server.InterceptClient] serves one container in front of Docker's embedded resolver, on sockets in the
 // container's network namespace (see [Interception]). Queries that the table does not answer go to Docker
-// unchanged; only names on the container's other networks are cached, for one second. Client limits apply
-// to each container separately. A [ClientSource] adds Docker's rules for links, dotted aliases,
-// NAME.NETWORK and internal networks.
+// unchanged. Names on the container's other networks are cached for one second, and the external addresses of a
+// container without such networks for up to 30 s (intercept_cache.go). Client limits apply to each container
+// separately. A [ClientSource] adds Docker's rules for links, dotted aliases, NAME.NETWORK and internal networks.
 //
 // # Performance and concurrency
 //

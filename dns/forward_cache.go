@@ -45,17 +45,17 @@ func cacheKeyOf(r *miekg.Msg) cacheKey {
 	return k
 }
 
-// cache is an LRU cache of upstream replies. It keeps them past their TTL, to serve stale answers when no
-// upstream server responds.
-type cache struct {
+// cache is an LRU cache of upstream replies. K holds everything that a reply depends on.
+type cache[K comparable] struct {
+	keepStale time.Duration // how long a reply stays after it has expired, for when no upstream server responds
+
 	mu      sync.Mutex // guards the fields below
-	entries *simplelru.LRU[cacheKey, *cacheEntry]
+	entries *simplelru.LRU[K, *cacheEntry]
 	bytes   int
 }
 
 // cacheEntry is one cached reply.
 type cacheEntry struct {
-	key      cacheKey
 	reply    *miekg.Msg // read-only
 	storedAt time.Time
 	ttl      time.Duration
@@ -63,16 +63,16 @@ type cacheEntry struct {
 	hits     int
 }
 
-func newCache() *cache {
-	c := new(cache)
-	onEvict := func(_ cacheKey, e *cacheEntry) { c.bytes -= e.size }
+func newCache[K comparable](keepStale time.Duration) *cache[K] {
+	c := &cache[K]{keepStale: keepStale}
+	onEvict := func(_ K, e *cacheEntry) { c.bytes -= e.size }
 	c.entries, _ = simplelru.NewLRU(maxCached, onEvict) // fails only for a size of zero
 	return c
 }
 
 // get returns a copy of a cached reply with its remaining TTLs, or nil. fresh reports that it has not expired, and
 // prefetch that it is popular and about to expire.
-func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, prefetch bool) {
+func (c *cache[K]) get(key K, now time.Time) (reply *miekg.Msg, fresh, prefetch bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -81,9 +81,8 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, prefe
 		return nil, false, false
 	}
 
-	// An expired reply stays for maxStale, as a fallback for when no upstream server answers.
 	age := now.Sub(entry.storedAt)
-	if age < 0 || age >= entry.ttl+maxStale {
+	if age < 0 || age >= entry.ttl+c.keepStale {
 		c.entries.Remove(key)
 		return nil, false, false
 	}
@@ -108,7 +107,7 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, prefe
 }
 
 // newCacheEntry returns the cache entry for a reply, or nil if the reply is not cacheable.
-func newCacheEntry(key cacheKey, reply *miekg.Msg, now time.Time) *cacheEntry {
+func newCacheEntry(reply *miekg.Msg, now time.Time) *cacheEntry {
 	ttl, ok := cacheTTL(reply)
 	size := estimateSize(reply)
 	if !ok || size > maxCachedBytes/8 {
@@ -116,7 +115,6 @@ func newCacheEntry(key cacheKey, reply *miekg.Msg, now time.Time) *cacheEntry {
 	}
 
 	entry := &cacheEntry{
-		key:      key,
 		reply:    reply.Copy(),
 		storedAt: now,
 		ttl:      time.Duration(ttl) * time.Second,
@@ -134,19 +132,27 @@ func newCacheEntry(key cacheKey, reply *miekg.Msg, now time.Time) *cacheEntry {
 }
 
 // put stores a reply, replacing any previous one.
-func (c *cache) put(e *cacheEntry) {
+func (c *cache[K]) put(key K, e *cacheEntry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Add would replace an entry without calling the eviction callback, which subtracts its size.
-	c.entries.Remove(e.key)
-	c.entries.Add(e.key, e)
-	for c.bytes += e.size; c.bytes > maxCachedBytes; {
+	c.entries.Remove(key)
+	c.entries.Add(key, e)
+	c.bytes += e.size
+
+	// Make room, and free the replies that are of no more use, which would otherwise fill the cache over time.
+	for {
+		_, oldest, ok := c.entries.GetOldest()
+		isUseful := ok && e.storedAt.Sub(oldest.storedAt) < oldest.ttl+c.keepStale
+		if !ok || (isUseful && c.bytes <= maxCachedBytes) {
+			return
+		}
 		c.entries.RemoveOldest()
 	}
 }
 
 // drop removes a reply.
-func (c *cache) drop(k cacheKey) {
+func (c *cache[K]) drop(k K) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.entries.Remove(k)
@@ -164,7 +170,7 @@ func estimateSize(m *miekg.Msg) int {
 	return n
 }
 
-func (c *cache) clear() {
+func (c *cache[K]) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.entries.Purge()

@@ -53,7 +53,7 @@ func TestCache(t *testing.T) {
 			ttl uint32
 			ip  string
 		}
-		c := newCache()
+		c := newCache[cacheKey](maxStale)
 		model := map[string]put{}
 		now := time.Unix(1e9, 0)
 
@@ -63,7 +63,7 @@ func TestCache(t *testing.T) {
 			k := cacheKeyOf(question(name, miekg.TypeA))
 			if rapid.Bool().Draw(t, "put") {
 				p := put{now, rapid.Uint32Range(1, 100).Draw(t, "ttl"), fmt.Sprintf("192.0.2.%d", rapid.IntRange(1, 200).Draw(t, "ip"))}
-				c.put(newCacheEntry(k, reply(name, fmt.Sprintf("%s %d IN A %s", name, p.ttl, p.ip)), now))
+				c.put(k, newCacheEntry(reply(name, fmt.Sprintf("%s %d IN A %s", name, p.ttl, p.ip)), now))
 				model[name] = p
 				continue
 			}
@@ -88,13 +88,13 @@ func TestCache(t *testing.T) {
 	})
 
 	// The TTL of a negative answer is the lower of the SOA's TTL and minimum, less the answer's age.
-	c := newCache()
+	c := newCache[cacheKey](maxStale)
 	now := time.Unix(1e9, 0)
 	for name, soa := range map[string]string{"low.": "3600 IN SOA ns. root. 1 2 3 4 300", "high.": "300 IN SOA ns. root. 1 2 3 4 3600"} {
 		m := reply(name, ". "+soa)
 		m.Rcode = miekg.RcodeNameError
 		k := cacheKeyOf(question(name, miekg.TypeA))
-		c.put(newCacheEntry(k, m, now))
+		c.put(k, newCacheEntry(m, now))
 		m, fresh, _ := c.get(k, now.Add(299*time.Second))
 		if _, still, _ := c.get(k, now.Add(300*time.Second)); !fresh || still || m.Ns[0].Header().Ttl != 1 {
 			t.Errorf("fresh = %v after 299 s and %v after 300 s, reply %v; want true, false and the TTL 1",
@@ -102,10 +102,10 @@ func TestCache(t *testing.T) {
 		}
 	}
 
-	c = newCache()
+	c = newCache[cacheKey](maxStale)
 	for i := range maxCached + 100 {
 		name := fmt.Sprintf("n%d.", i)
-		c.put(newCacheEntry(cacheKeyOf(question(name, miekg.TypeA)), reply(name, name+" 60 IN A 192.0.2.1"), time.Now()))
+		c.put(cacheKeyOf(question(name, miekg.TypeA)), newCacheEntry(reply(name, name+" 60 IN A 192.0.2.1"), time.Now()))
 		// This name is used frequently, so it is not evicted.
 		c.get(cacheKeyOf(question("n0.", miekg.TypeA)), time.Now())
 	}
@@ -127,7 +127,7 @@ func TestCache(t *testing.T) {
 }
 
 // kept returns the replies in a cache.
-func kept(c *cache) (es []*cacheEntry) {
+func kept(c *cache[cacheKey]) (es []*cacheEntry) {
 	for _, k := range c.entries.Keys() {
 		e, _ := c.entries.Peek(k)
 		es = append(es, e)
@@ -295,14 +295,14 @@ func FuzzCache(f *testing.F) {
 			return
 		}
 
-		c := newCache()
+		c := newCache[cacheKey](maxStale)
 		now := time.Now()
 		k := cacheKeyOf(q)
-		e := newCacheEntry(k, m, now)
+		e := newCacheEntry(m, now)
 		if e == nil {
 			return
 		}
-		c.put(e)
+		c.put(k, e)
 		got, fresh, _ := c.get(k, now.Add(time.Duration(age%(2*86400))*time.Second))
 		if got == nil {
 			return
@@ -331,7 +331,7 @@ func TestCacheIsBoundedInMemory(t *testing.T) {
 	}
 
 	before := heap()
-	c := newCache()
+	c := newCache[cacheKey](maxStale)
 	now := time.Unix(1e9, 0)
 	for i := range 500 {
 		m := new(miekg.Msg).SetQuestion(long, miekg.TypeA)
@@ -341,7 +341,7 @@ func TestCacheIsBoundedInMemory(t *testing.T) {
 				A:   net.IPv4(192, 0, byte(j), byte(i)).To4(),
 			})
 		}
-		c.put(newCacheEntry(cacheKey{name: fmt.Sprint(i), qtype: miekg.TypeA}, m, now))
+		c.put(cacheKey{name: fmt.Sprint(i), qtype: miekg.TypeA}, newCacheEntry(m, now))
 	}
 
 	if c.entries.Len() < 10 {

@@ -38,7 +38,7 @@ type resolver struct {
 	// query, unless it is nil.
 	refreshServers func()
 	isRefusedAddr  func(netip.Addr) bool // addresses rejected in answers from "."; may be nil
-	cache          *cache
+	cache          *cache[cacheKey]
 	loops          *loopDetector
 	// flightCtx is the context of flights and probes, which outlive individual clients.
 	flightCtx context.Context
@@ -94,7 +94,7 @@ func newResolver(forwarders []*zoneForwarder, isRefusedAddr func(netip.Addr) boo
 	r := &resolver{
 		forwarders:      forwarders,
 		isRefusedAddr:   isRefusedAddr,
-		cache:           newCache(),
+		cache:           newCache[cacheKey](maxStale),
 		loops:           newLoopDetector(log),
 		flights:         map[cacheKey]*flight{},
 		flightsBySource: map[querySource]int{},
@@ -297,7 +297,7 @@ func (r *resolver) runFlight(f *flight, key cacheKey, req *miekg.Msg, src queryS
 	var entry *cacheEntry
 	f.reply, f.err = r.queryUpstream(f.zone, req)
 	if f.err == nil {
-		entry = newCacheEntry(key, f.reply, time.Now())
+		entry = newCacheEntry(f.reply, time.Now())
 	}
 
 	r.mu.Lock()
@@ -316,7 +316,7 @@ func (r *resolver) runFlight(f *flight, key cacheKey, req *miekg.Msg, src queryS
 	r.recordOutcomeLocked(key, f)
 	switch {
 	case entry != nil:
-		r.cache.put(entry)
+		r.cache.put(key, entry)
 	case f.wasAnswered() && (f.reply == nil || !f.reply.Truncated):
 		// An uncacheable answer supersedes the cached one.
 		r.cache.drop(key)

@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net"
@@ -15,6 +16,9 @@ var dockerTimeout = 15 * time.Second
 
 // maxIdleSockets is how many UDP sockets are kept for reuse.
 const maxIdleSockets = 32
+
+// replyBuffers spares each query the allocation of a buffer that is far larger than most replies.
+var replyBuffers = sync.Pool{New: func() any { return new([udpBufferSize]byte) }}
 
 // dockerResolver forwards queries unchanged to a container's embedded Docker resolver.
 type dockerResolver struct {
@@ -60,11 +64,13 @@ func (r *dockerResolver) exchange(ctx context.Context, packet []byte, udp bool) 
 // reply, so that no late reply can arrive on it.
 func (r *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet []byte) ([]byte, error) {
 	stop := interruptOnCancel(ctx, conn)
-	reply := make([]byte, udpBufferSize)
+	reply := replyBuffers.Get().(*[udpBufferSize]byte)
+	defer replyBuffers.Put(reply)
+
 	_, err := conn.Write(packet)
 	for err == nil {
 		var n int
-		n, err = conn.Read(reply)
+		n, err = conn.Read(reply[:])
 		// The reply has the query's ID, in its first two bytes.
 		isReply := err == nil && n >= headerLen && string(reply[:2]) == string(packet[:2])
 		if !isReply {
@@ -77,7 +83,7 @@ func (r *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet 
 		} else {
 			conn.Close()
 		}
-		return reply[:n], nil
+		return bytes.Clone(reply[:n]), nil
 	}
 
 	stop()

@@ -88,14 +88,13 @@ func (t *Table) isOnOwnNetwork(q *query, e *entry) bool {
 // isReplyFromSharedNetwork reports whether Docker's resolver has answered a reserved short name with an address on a
 // shared weft network. Docker knows a local container's names before the table does, and falls back on them if a link's
 // target is down.
-func (t *Table) isReplyFromSharedNetwork(q *query, reply []byte) bool {
+func (t *Table) isReplyFromSharedNetwork(q *query, reply *miekg.Msg) bool {
 	if len(q.ownSubnets) == 0 {
 		return false
 	}
 
 	_, reserved := t.reservation(q, string(q.lowerName[:len(q.lowerName)-1])+t.apex)
-	m := new(miekg.Msg)
-	return reserved && m.Unpack(reply) == nil && hasAddress(m, func(a netip.Addr) bool {
+	return reserved && hasAddress(reply, func(a netip.Addr) bool {
 		if t.inIPv6Range(a) {
 			a = netip.AddrFrom4([4]byte(a.AsSlice()[12:]))
 		}

@@ -146,17 +146,18 @@ func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr)
 
 	q.maxReplySize = miekg.MaxMsgSize
 	s.identify(s.table.Load(), q, src)
-	return s.answerFromTable(b, q)
+	b, _, ok := s.answerFromTable(b, q)
+	return b, ok
 }
 
-// answerFromTable answers a query into b, if the table alone can.
-func (s *Server) answerFromTable(b []byte, q *query) ([]byte, bool) {
-	b, _, ok := s.table.Load().answer(b[:0], q, s.ttl)
+// answerFromTable answers a query into b, if the table alone can. The results are those of [Table.answer].
+func (s *Server) answerFromTable(b []byte, q *query) (reply, externalTarget []byte, ok bool) {
+	b, externalTarget, ok = s.table.Load().answer(b[:0], q, s.ttl)
 	if ok {
 		s.countFailure(b)
 		s.queries.Add(1)
 	}
-	return b, ok
+	return b, externalTarget, ok
 }
 
 // readMessage reads a length-prefixed message, reusing b if it is large enough.
