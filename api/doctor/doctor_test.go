@@ -240,6 +240,23 @@ func TestRender(t *testing.T) {
 	}
 }
 
+func TestRenderForTerminal(t *testing.T) {
+	results := []Result{Bad("disk", "the disk of this host has no space left",
+		"free up space, or remount the file system: df -h /var/lib/weft/a/long/path")}
+	const want = `  !!  disk       the disk of this host has no
+                 space left
+                 try: free up space, or remount
+                      the file system:
+                      df -h /var/lib/weft/a/long/path
+`
+	if got := RenderForTerminal(results, 48); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+	if got := Render(results); !strings.Contains(got, results[0].Try) {
+		t.Errorf("without a terminal, the hint is wrapped:\n%s", got)
+	}
+}
+
 // Other hosts control this text.
 func FuzzRender(f *testing.F) {
 	f.Add("host2", "disk", "full\x1b[2J\n", "df\r")

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"weft/internal/terminal"
 )
 
 // remedy matches the commands that change something. Those that only display, such as `weft status`, fix no problem.
@@ -27,6 +29,9 @@ var remedy = regexp.MustCompile(`\b(` +
 	`ip (addr|link|route|rule) (add|del|delete|flush|replace|set)|` +
 	`firewall-cmd|ip6?tables -[ADIt]|nft (-f|add|delete|flush|insert)|insert rule|ufw (allow|route)|` +
 	`chmod|chown|curl -X|fuser -k|kill|modprobe|sudo|sysctl -w|timedatectl)\b`)
+
+// notAProgram matches the remedies that are prose, or continue a command.
+var notAProgram = regexp.MustCompile(`^(restart|set env|rollout|insert rule)`)
 
 // helpText matches the fields and calls whose strings describe commands rather than advise them.
 var helpText = regexp.MustCompile(`^(Use|Short|Long|Example|usage|Debug|Info|Warn|Error|\w+VarP?)$`)
@@ -118,6 +123,10 @@ func TestHintsAreListed(t *testing.T) {
 	pkgs := packages(t)
 	advised := map[string]bool{}
 	for name, path := range productFiles(pkgs) {
+		// That file recognizes commands, and advises none.
+		if name == "internal/terminal/wrap.go" {
+			continue
+		}
 		for _, command := range adviceIn(t, path, remedy, nil) {
 			advised[name+" | "+command] = true
 		}
@@ -138,6 +147,10 @@ func TestHintsAreListed(t *testing.T) {
 			continue
 		}
 		delete(advised, fields[0]+" | "+fields[1])
+		isWrapped := strings.Contains(terminal.WrapHint("", fields[1]+" -x", 1), "\n")
+		if isWrapped && !notAProgram.MatchString(fields[1]) {
+			t.Errorf("a terminal would wrap this command, so add its program to internal/terminal/wrap.go: %s", line)
+		}
 		for _, name := range regexp.MustCompile(`\bTest\w+`).FindAllString(fields[2], -1) {
 			if !tests[name] {
 				t.Errorf("hints.txt names %s, which does not exist", name)

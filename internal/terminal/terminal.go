@@ -1,5 +1,5 @@
 // Package terminal keeps untrusted text, such as an image's labels, from controlling the terminal that shows it,
-// and aligns tables.
+// aligns tables and wraps text.
 package terminal
 
 import (
