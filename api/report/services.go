@@ -166,10 +166,12 @@ func servicesOf(r Report, entries []directory.Entry) []Service {
 				a.Address.Compare(b.Address), cmp.Compare(a.Container, b.Container))
 		})
 	}
-	slices.SortFunc(out, func(a, b Service) int {
-		return cmp.Or(cmp.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet))
-	})
+	slices.SortFunc(out, compareServices)
 	return out
+}
+
+func compareServices(a, b Service) int {
+	return cmp.Or(cmp.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet))
 }
 
 // MainServices omits the names that only repeat a container, such as shop-api-1 next to api. It keeps every name
@@ -335,7 +337,7 @@ func distinctPorts(ports []Port) (out []Port) {
 	return out
 }
 
-// RenderServices formats one line per service. Scripts rely on the column NETWORK being the subnet.
+// RenderServices formats one line per service.
 func RenderServices(services []Service) string { return renderRows(serviceRows(services)) }
 
 // RenderServicesWithStopped is [RenderServices] with a column for the hosts of stopped replicas.
@@ -350,7 +352,7 @@ func RenderServicesWithStopped(services []Service) string {
 
 // serviceRows returns the header and one row for each service, with the ports and hosts of all its replicas.
 func serviceRows(services []Service) [][]string {
-	rows := [][]string{{"NAME", "NETWORK", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS", "NETWORK NAME"}}
+	rows := [][]string{{"NAME", "NETWORK", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS"}}
 	for _, service := range services {
 		var ports []Port
 		hosts := map[string]bool{}
@@ -361,12 +363,11 @@ func serviceRows(services []Service) [][]string {
 
 		rows = append(rows, []string{
 			service.Name,
-			stringIfValid(service.Subnet),
+			service.networkText(),
 			stringIfValid(service.VirtualIP),
 			fmt.Sprintf("%d/%d", service.Healthy(), len(service.Replicas)),
 			portList(distinctPorts(ports)),
 			shortList(slices.Sorted(maps.Keys(hosts))),
-			service.Network,
 		})
 	}
 	return rows
@@ -379,12 +380,15 @@ func RenderReplicas(services []Service) string {
 		for _, r := range s.Replicas {
 			rows = append(rows, []string{
 				s.Name, cmp.Or(r.Nickname, r.Host), r.Container, r.Address.String(), portList(r.Ports), r.State,
-				cmp.Or(s.Network, stringIfValid(s.Subnet)),
+				s.networkText(),
 			})
 		}
 	}
 	return renderRows(rows)
 }
+
+// networkText names the service's network, by its subnet if it has no name.
+func (s Service) networkText() string { return cmp.Or(s.Network, stringIfValid(s.Subnet)) }
 
 func stringIfValid[T interface {
 	IsValid() bool

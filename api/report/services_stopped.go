@@ -63,6 +63,21 @@ func (s Service) isDown() bool {
 	})
 }
 
+// isStopped reports whether the service is down, and has a stopped replica. A completed job has none.
+func (s Service) isStopped() bool { return s.isDown() && s.hasReplica(ReplicaStopped) }
+
+// ServicesToList returns the main services, and in addition those that [DescribeStopped] names, with their stopped
+// replicas. So `weft services` lists every service of which the web UI warns.
+func ServicesToList(r Report) []Service {
+	stopped := Services(r, ServiceFilter{MainOnly: true, WithStopped: true})
+	stopped = slices.DeleteFunc(stopped, func(s Service) bool { return !s.isStopped() })
+
+	// A stopped service that has a virtual IP or an unreachable replica is in both lists, and the first one wins.
+	all := append(stopped, Services(r, ServiceFilter{MainOnly: true})...)
+	slices.SortStableFunc(all, compareServices)
+	return slices.CompactFunc(all, func(a, b Service) bool { return compareServices(a, b) == 0 })
+}
+
 // stoppedOn lists the hosts that have a stopped replica.
 func (s Service) stoppedOn() (hosts []string) {
 	for _, r := range s.Replicas {
@@ -91,13 +106,13 @@ func DescribeStopped(services []Service) string {
 	// Group the names of the services that are down by their list of hosts.
 	namesByHosts := map[string][]string{}
 	for _, s := range slices.SortedStableFunc(slices.Values(services), numberedLast) {
-		hosts := abridgedList(s.stoppedOn())
-		if hosts == "" || !s.isDown() {
+		if !s.isStopped() {
 			continue
 		}
 		if upSomewhere[s.Name] {
 			s.Name += "." + cmp.Or(s.Network, s.Subnet.String())
 		}
+		hosts := abridgedList(s.stoppedOn())
 		namesByHosts[hosts] = slices.Compact(append(namesByHosts[hosts], s.Name))
 	}
 

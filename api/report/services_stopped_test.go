@@ -117,3 +117,28 @@ func TestDownMetricOfDeadHost(t *testing.T) {
 		t.Errorf("got %v, want one sample with %s", got, want)
 	}
 }
+
+func TestServicesToList(t *testing.T) {
+	r, add := twoHosts()
+	add("1", true, "web", "shop-web-1")
+	add("2", false, "web", "shop-web-2") // the service still runs
+	add("2", false, "db", "shop-db-1")
+	add("2", false, "orders")
+	r.VirtualIPs = []VirtualIP{
+		{Name: "orders", Subnet: r.DNS.Stopped[0].Subnet, Address: netip.MustParseAddr("250.32.0.1")},
+	}
+	add("2", false, "job")
+	r.DNS.Stopped[len(r.DNS.Stopped)-1].Completed = true
+
+	const want = `NAME    NETWORK       VIRTUAL IP  HEALTHY  PORTS  HOSTS
+db      10.32.0.0/12  -           0/1      -      host2
+orders  10.32.0.0/12  250.32.0.1  0/1      -      host2
+web     10.32.0.0/12  -           1/1      -      host1
+`
+	if got := RenderServices(ServicesToList(*r)); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+	if got := DescribeStopped(Services(*r, mainWithStopped)); got != "db, orders are stopped on host2" {
+		t.Errorf("the web UI says %q", got)
+	}
+}

@@ -62,10 +62,10 @@ func withServices() Report {
 
 func TestRenderServices(t *testing.T) {
 	services := Services(withServices(), ServiceFilter{MainOnly: true})
-	want := `NAME     NETWORK       VIRTUAL IP  HEALTHY  PORTS                    HOSTS              NETWORK NAME
-api      10.32.0.0/12  -           1/4      22,dns/udp=53,http=8080  host1,host2,host3  weft
-api      10.33.0.0/24  250.33.0.7  0/1      -                        host1              blog
-printer  -             -           1/1      -                        host1              -
+	want := `NAME     NETWORK  VIRTUAL IP  HEALTHY  PORTS                    HOSTS
+api      weft     -           1/4      22,dns/udp=53,http=8080  host1,host2,host3
+api      blog     250.33.0.7  0/1      -                        host1
+printer  -        -           1/1      -                        host1
 NAME  HOST   CONTAINER  ADDRESS    PORTS         STATE        NETWORK
 api   host1  c1         10.32.0.1  22,http=8080  healthy      weft
 api   host1  c2         10.32.0.2  -             unhealthy    weft
