@@ -171,9 +171,16 @@ stays up for as long as the peer is a member of the mesh.`,
 		Example: "  weft forget 192.168.48.13",
 		Args:    argCount(1, -1, "one or more peers"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			peers, err := parsePeers(args)
+			// The router may have stored an IPv6 zone that parsePeers refuses, so it judges those targets itself.
+			hasZone := func(arg string) bool { return strings.Contains(arg, ":") && strings.Contains(arg, "%") }
+			peers, err := parsePeers(slices.DeleteFunc(slices.Clone(args), hasZone))
 			if err != nil {
 				return usage(cmd, "%w", err)
+			}
+			for _, arg := range args {
+				if hasZone(arg) {
+					peers.addTarget(textinput.Value(arg))
+				}
 			}
 			return peers.withoutLoggedToken(a.client().Forget(cmd.Context(), peers.nonNilTargets()))
 		},
