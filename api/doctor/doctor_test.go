@@ -209,6 +209,7 @@ func TestStopped(t *testing.T) {
 		{Stopped{Launched: true, Crashed: true}, "router", "was killed", "weft start"},
 		{Stopped{Launched: true, Crashed: true, Said: "index out of range"}, "router", "crashed: index out of range", "weft start"},
 		{Stopped{Launched: true, Said: "listen: in use"}, "router", "exited: listen: in use", "weft start"},
+		{Stopped{Launched: true, Said: "corrupt", Advised: "delete it"}, "router", "exited: corrupt", "delete it; to start the router: weft start"},
 		{Stopped{Said: "listen: in use"}, "router", "first launch on this host failed: listen: in use", "the same weft launch"},
 		{Stopped{Process: 17}, "router", "(process 17) is running but not responding", "kill -9 17"},
 		{Stopped{Taken: []Taken{{Flag: "port", At: "TCP port 6783", Holder: "nginx (pid 9)"}}}, "port", "in use by nginx (pid 9)", "--port"},

@@ -15,6 +15,7 @@ type Stopped struct {
 	Launched bool   // this host is in a mesh
 	Unit     bool   // a systemd unit manages the router
 	Said     string // the error with which the last router exited; empty: none
+	Advised  string // the hint that came with that error
 	Taken    []Taken
 	Kernel   string // why the kernel is unsupported; empty: it is supported
 	Device   string // why no WireGuard device can be created; empty: one can
@@ -92,6 +93,10 @@ func (s Stopped) explainRouter() Result {
 	case s.Crashed:
 		return Bad("router", "the router crashed"+exitError, launch+"; the log: weft logs --tail 50")
 	case exitError != "":
+		// Starting again would only repeat an error that has a remedy.
+		if s.Advised != "" {
+			launch = s.Advised + "; to start the router: " + launch
+		}
 		return Bad("router", "the router exited"+exitError, launch+"; the log: weft logs --tail 50")
 	case s.Launched:
 		return Bad("router", "the router was stopped", launch)

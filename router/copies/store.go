@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -52,7 +53,9 @@ func (t *Tracker) load() error {
 	var records []record
 	kept, err := t.readRecordsFile()
 	if err == nil {
-		err = json.Unmarshal(kept, &records)
+		if err = json.Unmarshal(kept, &records); err != nil {
+			err = fmt.Errorf("this record of the services' homes is corrupt: %w", err)
+		}
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		_ = json.Unmarshal(encoded, &records)
