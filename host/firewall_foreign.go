@@ -26,3 +26,6 @@ func (h *Host) MayMasquerade(source netip.Addr) (bool, error) { return foreign.M
 
 // DockerHasIPv6NAT reports whether Docker may translate IPv6 addresses. Before version 27, it does not by default.
 func (h *Host) DockerHasIPv6NAT() (bool, error) { return foreign.DockerHasIPv6NAT() }
+
+// ClusterIPs returns the IPv4 addresses of the Kubernetes Services that kube-proxy translates on this host.
+func (h *Host) ClusterIPs() ([]netip.Addr, error) { return foreign.ClusterIPs() }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -98,4 +99,35 @@ func TestOnlyUDPRulesDecideWhetherUDPIsBlocked(t *testing.T) {
 			t.Errorf("after %s: found %v, %v; want blocked = %v", setup, got, err, blocked)
 		}
 	}
+}
+
+func TestClusterIPs(t *testing.T) {
+	h := newTestHost(t)
+	h.apply()
+	expect := func(want, mode string) {
+		t.Helper()
+		h.in(func() {
+			if got, err := h.h.ClusterIPs(); fmt.Sprint(got) != want || err != nil {
+				t.Errorf("%s: got %v, %v; want %s", mode, got, err, want)
+			}
+		})
+	}
+
+	expect("[]", "no cluster")
+	for _, iptables := range []string{"iptables-nft", "iptables-legacy"} {
+		for _, args := range []string{
+			"-N KUBE-SERVICES", "-N KUBE-SVC-NPX46M4PTMTKRN6Y", "-N KUBE-EXT-CVG3OEGEH7H5P3HQ", "-N KUBE-NODEPORTS",
+			"-A KUBE-SERVICES -d 10.43.0.1/32 -p tcp -m comment --comment 'default/kubernetes:https cluster IP' " +
+				"-m tcp --dport 443 -j KUBE-SVC-NPX46M4PTMTKRN6Y",
+			"-A KUBE-SERVICES -d 10.32.0.9/32 -p tcp -m tcp --dport 443 -j KUBE-EXT-CVG3OEGEH7H5P3HQ",
+			"-A KUBE-SERVICES -m addrtype --dst-type LOCAL -j KUBE-NODEPORTS",
+		} {
+			h.sh(iptables + " -t nat " + args)
+		}
+		expect("[10.43.0.1]", iptables)
+		h.sh(iptables + " -t nat -F")
+	}
+
+	h.run("nft", "add table ip kube-proxy; add set ip kube-proxy cluster-ips { type ipv4_addr; elements = { 10.43.0.1 }; }")
+	expect("[10.43.0.1]", "nftables")
 }

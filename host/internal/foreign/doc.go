@@ -6,7 +6,7 @@
 //   - dockeruser.go finds the routes that a drop in DOCKER-USER closes, and firewalld.go a zone that closes an exit.
 //   - advice.go writes the commands that open them, and reads their configuration files to make those last.
 //   - stateful.go finds chains that may depend on conntrack, and masquerade.go rules that apply source NAT.
-//   - docker.go finds out whether Docker applies NAT to IPv6.
+//   - docker.go finds out whether Docker applies NAT to IPv6, and kubeproxy.go the addresses of Kubernetes Services.
 //   - read.go lists nftables rules, rule.go summarizes one, and legacy.go decodes a table of iptables-legacy.
 //   - iptables.go recognizes the chains of iptables-nft, and ownrules.go the rules that package host inserts into them.
 //

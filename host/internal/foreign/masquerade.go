@@ -38,18 +38,24 @@ func MayMasquerade(source netip.Addr) (bool, error) {
 		}
 	}
 
-	// Then check iptables-legacy. Reading a table would create it, so check first that it exists.
+	legacy, err := legacyNAT()
+	return legacy != nil && legacy.mayMasquerade(source), err
+}
+
+// legacyNAT returns the IPv4 table nat of iptables-legacy, or nil if there is none.
+func legacyNAT() (*legacyTable, error) {
+	// Reading a table would create it, so check first that it exists.
 	names, err := os.ReadFile("/proc/thread-self/net/ip_tables_names")
 	lacksNAT := err == nil && !slices.Contains(strings.Fields(string(names)), "nat")
 	if errors.Is(err, fs.ErrNotExist) || lacksNAT {
-		return false, nil
+		return nil, nil
 	}
 
 	t, readErr := readLegacyOf("nat", false)
 	if err := errors.Join(err, readErr); err != nil {
-		return false, fmt.Errorf("read table nat of iptables-legacy: %w", err)
+		return nil, fmt.Errorf("read table nat of iptables-legacy: %w", err)
 	}
-	return t.mayMasquerade(source), nil
+	return t, nil
 }
 
 func isSourceNAT(target string) bool {
