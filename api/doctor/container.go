@@ -18,6 +18,7 @@ type Container struct {
 	// is what to do about it. Empty: none.
 	Problem, Try string
 	Starting     bool   // Docker is still starting it, so nothing was tested
+	State        State  // of a container that was tested
 	Owner        string // the container whose network namespace it shares; empty: it has its own
 	// Reattach is the command that restores its interface; empty: `weft attach` with its name.
 	Reattach string
@@ -39,7 +40,6 @@ type Container struct {
 	Lookup    string // why the name does not resolve; empty: it does
 	Rewritten bool   // its resolv.conf no longer lists the server that Docker gave it
 	Stalls    string // a DNS server listed before Server that times out; empty: none
-	Unhealthy bool   // its health check fails
 
 	Outbound []Probe // connections from the container to mesh addresses
 
@@ -130,11 +130,14 @@ func (c Container) namespaceOwner() string { return cmp.Or(c.Owner, c.Name) }
 
 // checkState reports the container's health, and its addresses.
 func (c Container) checkState() Result {
-	if c.Unhealthy {
-		return Bad("container",
-			"the health check of "+c.namespaceOwner()+
-				" fails, so shared names resolve to it only if no replica is healthy",
-			"docker inspect -f '{{json .State.Health}}' "+shell.Quote(c.namespaceOwner()))
+	// The names of a shared namespace follow the health of its owner, but each container is paused separately.
+	subject := c.namespaceOwner()
+	if c.State == StatePaused {
+		subject = c.Name
+	}
+	if finding := c.State.Finding(subject); finding.Text != "" {
+		finding.Text = subject + " " + finding.Text
+		return finding
 	}
 
 	text := fmt.Sprintf("%s is running with %s", c.Name, strings.Join(c.Addresses, ", "))

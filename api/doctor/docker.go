@@ -25,6 +25,8 @@ type Networks struct {
 
 	// Restarting names the containers of the mesh that have exited, and that Docker is about to start again.
 	Restarting []string
+	Paused     []string // likewise, those that are paused
+	Absent     []string // those that Docker lacks, because it has started on another data directory
 
 	// Shared describes networks that the user has given the same explicit subnet. That is not a fault.
 	Shared []string

@@ -101,7 +101,7 @@ func Examine(f Facts) []Result {
 	var out []Result
 	// The output has this order: first the notes about what is down, and then the checks of this host.
 	checks := []func(Facts) []Result{
-		noteLostServices, noteDeadPorts, noteCrashLoops,
+		noteLostServices, noteDeadPorts, noteIdleContainers,
 		checkMesh, checkVersions, checkTunnelProcess, checkDisk, checkEngine, checkNetworks, checkRemovedAddresses,
 		checkEgress, checkKernel, checkFirewall, checkRoutes, checkAddresses, checkNames,
 		checkLinks, checkOldIdentities, checkClock, checkClients, checkServices, checkNode,

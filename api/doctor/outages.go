@@ -20,14 +20,23 @@ func noteLostServices(f Facts) []Result {
 	return []Result{Note("services", report.Outage(f.Report, lost), try)}
 }
 
-// noteCrashLoops notes the containers that Docker is restarting.
-func noteCrashLoops(f Facts) []Result {
-	names := f.Networks.Restarting
-	if len(names) == 0 {
-		return nil
+// noteIdleContainers notes the containers that serve nothing although nobody has stopped them.
+func noteIdleContainers(f Facts) (out []Result) {
+	if names := f.Networks.Restarting; len(names) > 0 {
+		text := "Docker is restarting " + abridgedList(names) + " after an exit, as in a crash loop"
+		out = append(out, Note("services", text, StateRestarting.Finding(names[0]).Try))
 	}
-	return []Result{Note("services", "Docker is restarting "+abridgedList(names)+" after an exit, as in a crash loop",
-		"docker logs --tail 50 "+shell.Quote(names[0]))}
+	if names := f.Networks.Paused; len(names) > 0 {
+		text := "Docker has paused " + abridgedList(names) + "; a paused container stays in DNS, but serves nothing"
+		out = append(out, Note("services", text, StatePaused.Finding(names[0]).Try))
+	}
+	if names := f.Networks.Absent; len(names) > 0 {
+		out = append(out, Note("services",
+			"Docker has started on another data directory, which lacks "+abridgedList(names),
+			"check that Docker's disk is mounted at the directory that `docker info -f '{{.DockerRootDir}}'` prints; "+
+				"if you have emptied it on purpose, weft forgets these containers after a week"))
+	}
+	return out
 }
 
 // noteDeadPorts notes this host's published ports that have no backend.

@@ -32,11 +32,12 @@ func checkServices(f Facts) []Result {
 			out = append(out, problem)
 		}
 	}
-	if len(out) > 0 || len(all) == 0 {
+	// A paused replica counts as healthy, so the summary would be false.
+	if len(out) > 0 || len(all) == 0 || len(f.Networks.Paused) > 0 {
 		return out
 	}
 
-	text := fmt.Sprintf("%d in the mesh; those on this host have a healthy replica", len(all))
+	text := fmt.Sprintf("%d in the mesh; those that run on this host have a healthy replica", len(all))
 	if c := f.Report.Catalog; c != nil {
 		text += fmt.Sprintf("; catalog at %v", c.Address)
 	}

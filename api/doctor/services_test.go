@@ -103,3 +103,15 @@ func TestCrashLoopIsOnlyANote(t *testing.T) {
 		t.Errorf("got %d problems, want none:\n%s", n, Render(results))
 	}
 }
+
+func TestPausedAndAbsentContainersAreNotes(t *testing.T) {
+	f := healthy()
+	f.Networks.Paused, f.Networks.Absent = []string{"db"}, []string{"mail", "wiki"}
+
+	results := Examine(f)
+	for i, want := range []string{"has paused db", "another data directory, which lacks mail, wiki"} {
+		if !results[i].Note || !strings.Contains(results[i].Text, want) {
+			t.Errorf("got %+v, want a note with %q", results[i], want)
+		}
+	}
+}
