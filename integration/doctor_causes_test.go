@@ -43,6 +43,14 @@ func testDoctorNamesCauses(t *testing.T, h, other *netlab.Host) {
 	docker(t, h, "exec", "vault", "httpd", "-p", "0.0.0.0:82")
 	namesCause(t, other, "client vault:82", false, "try: add client:82")
 
+	t.Log("rules that override the label, and a paused target")
+	do(t, h, "attach", "--allow", "legacy:81", "vault")
+	runHint(t, h, hintFor(t, other, "weft doctor client vault:82", "--allow overrides its label", "weft attach")+" vault")
+	docker(t, h, "pause", "vault")
+	namesCause(t, h, "", true, "Docker has paused vault")
+	namesCause(t, other, "client vault:81", false, "vault is paused")
+	followHint(t, h, "weft doctor vault", "vault is paused", "docker unpause")
+
 	t.Log("no shared network, and names outside the mesh")
 	namesCause(t, other, "client apart:80", false, "client is on weft, and apart is on back")
 	namesCause(t, h, "client host2:22", false, "that is the name of a host")

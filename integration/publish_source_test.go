@@ -43,6 +43,25 @@ func TestImportSource(t *testing.T) {
 	sees("169.254.0.0/16", "fd00::/8")
 }
 
+// Rules against spoofing drop the source from which an import connects to a server on loopback.
+func TestHintForBlockedImport(t *testing.T) {
+	netlab.Require(t, "root", "dig", "iptables")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")
+	launchMesh(t, hs)
+	h := hs[0]
+	attachWorkload(t, h, "client")
+	tellSource(t, h, "127.0.0.1:81")
+	db := do(t, h, "expose", "--import", "db:80:localhost:81")
+
+	sh(t, h, "iptables -A INPUT -s 169.254.0.0/16 -j DROP; iptables -A OUTPUT -o lo -d 169.254.0.0/16 -j DROP")
+	namesCause(t, h, "", false, "the import db:80 cannot reach its server localhost:81: it connects from 169.254.53.1")
+	followHint(t, h, "weft doctor client db:80", "firewall blocks", "iptables -I")
+	namesCause(t, h, "--strict", true)
+
+	sh(t, h, "iptables -I INPUT -p tcp --dport 81 -j DROP")
+	namesCause(t, h, "client "+db+":80", false, "cannot reach its server localhost:81: no answer")
+}
+
 // Only private clients of a published port look private, to a backend on either host, even with access rules.
 //
 //weft:stage kernel-features

@@ -22,7 +22,7 @@ var remedy = regexp.MustCompile(`\b(` +
 	`weft (attach|client (add|rm)|cni install|connect|detach|dns-add|dns-remove|evict|expose|forget|hide|launch|` +
 	`prime|promote|reset|restore|rmpeer|set|start|stop|token --\w+)|` +
 	`(docker|podman) (network (connect|create|disconnect|rm)|compose (down|restart|stop|up)|\w+ prune|` +
-	`kill|restart|rm|run|start|stop)|` +
+	`kill|restart|rm|run|start|stop|unpause)|` +
 	`systemctl (daemon-reload|disable|enable|mask|reload|restart|start|stop)|` +
 	`restart (Docker|kube-proxy|systemd-\w+|the router)|` +
 	`kubectl (annotate|apply|delete|label|patch)|set env|rollout restart|nomad alloc|` +

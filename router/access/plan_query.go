@@ -7,6 +7,7 @@ import (
 
 	"weft/dns/directory"
 	"weft/router/accessrule"
+	"weft/router/attach"
 )
 
 // Plan returns the plan that was adopted last. Before the first, it is empty.
@@ -40,5 +41,18 @@ func (p Plan) Publishers() directory.Match { return p.plan.matchSource(accessrul
 // first check [Target.ClosedBecause].
 func (t *Target) RuleFor(source netip.Addr, proto uint8, port uint16) string {
 	rule, _ := t.rules.Match(t.resolveName, source, proto, port)
+	return rule.Text
+}
+
+// RuleForAnyProject is [Target.RuleFor] as if the names in the rules were not limited to the target's Compose project.
+func (p Plan) RuleForAnyProject(t *Target, source netip.Addr, proto uint8, port uint16) string {
+	withoutProject := attach.Workload{Addrs: []netip.Prefix{t.Subnet}, Access: attach.Access{Literal: t.Literal}}
+	resolve := func(name string) (addrs []netip.Addr) {
+		for _, w := range p.plan.matchFor(withoutProject, name).Workloads() {
+			addrs = append(addrs, w.Addr)
+		}
+		return addrs
+	}
+	rule, _ := t.rules.Match(resolve, source, proto, port)
 	return rule.Text
 }

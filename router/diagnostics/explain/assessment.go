@@ -17,6 +17,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/access"
+	"weft/router/attach"
 )
 
 // MethodQuery is the RPC that asks a host how it treats a connection to or from one of its workloads. Its request
@@ -43,6 +44,9 @@ type assessment struct {
 	Rules   string       `json:"Rules"`   // as written, shortened
 	Closed  string       `json:"Closed"`  // why everything is denied, whatever the rules say
 	Allowed []string     `json:"Allowed"` // the rule that allows each source, or ""
+	// From is the origin of the rules, and Project is the target's Compose project. Release 0.17.0 sends neither.
+	From    attach.AccessOrigin `json:"From,omitempty"`
+	Project string              `json:"Project,omitempty"`
 	// Routes has a result for each source if the target is outside the mesh, and a host advertises a route to it.
 	Routes []doctor.Result `json:"Routes,omitempty"`
 	Via    peer.ID         `json:"Via,omitzero"` // the gateway of that route, if it is another host
@@ -56,6 +60,7 @@ type assessment struct {
 	Service workload.Service `json:"Service,omitzero"` // to which this node translates a target outside the mesh
 
 	NoListener doctor.Result   `json:"NoListener,omitzero"` // see Explainer.missingListener
+	Unready    doctor.Result   `json:"Unready,omitzero"`    // see Explainer.judgeReadiness
 	Lookups    []doctor.Result `json:"Lookups,omitempty"`   // see Explainer.judgeLookups
 	Withheld   []netip.Addr    `json:"Withheld,omitempty"`  // likewise
 
@@ -79,6 +84,8 @@ type sourceDetails struct {
 	Exit doctor.Result `json:"Exit,omitzero"`
 	// BridgeHint is Docker.BridgeHint, if no local source shares a subnet with the target.
 	BridgeHint string `json:"BridgeHint,omitempty"`
+	// ProjectRule is the rule that would allow it, if it belonged to the target's Compose project.
+	ProjectRule string `json:"ProjectRule,omitempty"`
 	// Docker is its name, if it is a Docker container.
 	Docker string `json:"Docker,omitempty"`
 	// CanProbe means that doctor on this host can send a probe from it.
@@ -131,6 +138,7 @@ func judgeRules(p access.Plan, q query) assessment {
 		return v
 	}
 	v.Subnet, v.IPv6, v.Guarded, v.Rules = t.Subnet, t.DualStack, t.Restricted(), shorten(t.Rules)
+	v.From, v.Project = t.From, t.Compose.Project
 	v.Closed, _ = t.ClosedBecause()
 	if v.Closed != "" {
 		return v
@@ -138,6 +146,9 @@ func judgeRules(p access.Plan, q query) assessment {
 
 	for i, source := range q.Sources {
 		v.Allowed[i] = t.RuleFor(source, q.Proto, q.Port)
+		if v.Allowed[i] == "" && v.Project != "" {
+			v.Sources[i].ProjectRule = p.RuleForAnyProject(t, source, q.Proto, q.Port)
+		}
 	}
 	return v
 }
@@ -151,7 +162,7 @@ func (ex *Explainer) judgeQuery(ctx context.Context, p access.Plan, q query) ass
 		return v
 	}
 
-	v.NoListener = ex.missingListener(p, q)
+	v.NoListener, v.Unready = ex.missingListener(p, q), ex.judgeReadiness(ctx, p, q)
 	_, refusesTarget := ex.opts.Refused(q.Target)
 	for i, source := range q.Sources {
 		_, refusesSource := ex.opts.Refused(source)

@@ -184,8 +184,7 @@ func (ex explanation) byRules(i, family int) doctor.Result {
 	case assessment.Closed != "":
 		return fails("is denied: "+shorten(assessment.Closed), "run `weft status` on this host")
 	case assessment.Allowed[i] == "":
-		text := fmt.Sprintf("is denied: no rule matches in %q", shorten(assessment.Rules))
-		return ex.withMissingListener(fails(text, ex.ruleHint(ex.sources[i])))
+		return ex.withMissingListener(ex.noRuleMatches(i))
 	default:
 		rule = "the rule " + shorten(assessment.Allowed[i])
 	}

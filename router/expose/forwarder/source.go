@@ -21,12 +21,12 @@ func (p *forwardedPort) needsPublicSource(client netip.Addr) bool {
 
 // importDialer returns the dialer for the server of an import.
 func (p *forwardedPort) importDialer() *net.Dialer {
-	return &net.Dialer{Timeout: dialTimeout, Control: p.sent.Load().avoidLoopbackSource}
+	return &net.Dialer{Timeout: dialTimeout, Control: p.sent.Load().AvoidLoopbackSource}
 }
 
-// avoidLoopbackSource binds a socket to one of b.Sources if it is about to connect to loopback, because many servers
+// AvoidLoopbackSource binds a socket to one of b.Sources if it is about to connect to loopback, because many servers
 // trust localhost. It judges the resolved address: a host's own name, for example, often means 127.0.1.1.
-func (b BackendList) avoidLoopbackSource(network, address string, conn syscall.RawConn) error {
+func (b BackendList) AvoidLoopbackSource(network, address string, conn syscall.RawConn) error {
 	to, err := netip.ParseAddrPort(address)
 	server := to.Addr()
 	viaLoopback := server.IsLoopback() || server.IsUnspecified()

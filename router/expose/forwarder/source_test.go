@@ -53,7 +53,7 @@ func TestLoopbackSourceIsAvoided(t *testing.T) {
 		}
 
 		got := ""
-		if err = (BackendList{Sources: tt.sources}).avoidLoopbackSource("tcp", tt.server, raw); err == nil {
+		if err = (BackendList{Sources: tt.sources}).AvoidLoopbackSource("tcp", tt.server, raw); err == nil {
 			bound, _ := syscall.Getsockname(fd)
 			got = netip.AddrFrom4(bound.(*syscall.SockaddrInet4).Addr).String()
 		}
