@@ -29,7 +29,7 @@ func TestPausedProcesses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			n[i] = strings.Count(string(log), `"host is failed"`)
+			n[i] = strings.Count(string(log), `"host is down"`)
 		}
 		return n
 	}

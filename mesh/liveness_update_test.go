@@ -61,7 +61,7 @@ func TestEffectsOfLivenessChanges(t *testing.T) {
 		expect("being pinged", Alive, "[]")
 		time.Sleep(time.Nanosecond)
 		expect("silent", Failed, "[announced dial]")
-		if !m.liveness.massFailure.hostFailed || m.output.count("host is failed") != 1 {
+		if !m.liveness.massFailure.hostFailed || m.output.count("host is down") != 1 {
 			t.Errorf("the failure is not noted:\n%s", &m.output)
 		}
 

@@ -11,6 +11,7 @@ import (
 
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
+	"weft/internal/event"
 	"weft/internal/hint"
 )
 
@@ -246,6 +247,7 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		if err := save(); err != nil {
 			return changeResult{}, err
 		}
+		logChangedSettings(run, before, after)
 		r.config.Settings, r.config.LogLevel = nextSettings, nextConfig.LogLevel
 		r.server.logLevel.Set(nextConfig.LogLevel)
 		return result, nil
@@ -296,6 +298,16 @@ func (r *reconfigurer) beginTrialLocked(trial *settingsTrial, given, before, aft
 	r.config, r.trial = fallback, trial
 	r.lastChange = changeStatus{ID: rand.Text(), Pending: true}
 	return nil
+}
+
+// logChangedSettings logs which settings differ, unless before is nil. Other hosts can read the event, so it has no
+// values.
+func logChangedSettings(d daemon, before, after settings.Values) {
+	inherited := settings.Inherited(d.Inherited())
+	names := strings.Join(before.Over(inherited).Differences(after.Over(inherited)), ", ")
+	if before != nil && names != "" {
+		event.Of(event.SettingsChange, "", names).Info(d.Log(), "settings changed", "names", names)
+	}
 }
 
 // badChange reports err, with its hints, as an invalid request.

@@ -25,7 +25,7 @@ var subsystems = []string{"mesh", "ipam", "dns", "host", "peer", "docker"}
 // name includes the packages below it, unless they have a line of their own.
 var features = [][]string{
 	{"membership", "plan"},
-	{"diagnostics", "dnsapi"},
+	{"diagnostics", "dnsapi", "events"},
 	{"access"},
 	{"expose"},
 	{"names"},

@@ -5,6 +5,7 @@ import (
 
 	"weft/api"
 	"weft/api/routerclient"
+	"weft/internal/event"
 )
 
 // Routes returns the API routes that attach and detach containers, and reserve addresses.
@@ -28,6 +29,7 @@ func (m *Manager) postDetach(ctx context.Context, req routerclient.DetachRequest
 	if err != nil {
 		return nil, err
 	}
-	m.opts.Log.Info("container detached", "container", req.Container, "addrs", out.Addresses)
+	event.Of(event.ContainerDisconnect, req.Container, joinAddrs(out.Addresses)).Info(m.opts.Log,
+		"container detached", "container", req.Container, "addrs", out.Addresses)
 	return out, nil
 }

@@ -34,7 +34,8 @@ type Answer[Row any] struct {
 	HostID peer.ID // the host that the session has authenticated
 	Host   string  // its nickname
 	Self   bool
-	Rows   []Row // must not be modified
+	At     time.Time // when it arrived
+	Rows   []Row     // must not be modified
 }
 
 // Topic is a query that every host answers with rows, given arguments of type Args.
@@ -110,7 +111,8 @@ func (t *Topic[Args, Row]) AskSelf(ctx context.Context, args Args) Answer[Row] {
 	defer cancel()
 	state := t.service.state.Mesh()
 	self, _ := state.Host(state.Self)
-	return Answer[Row]{HostID: state.Self, Host: nameOf(self), Self: true, Rows: t.local(ctx, args)}
+	rows := t.local(ctx, args)
+	return Answer[Row]{HostID: state.Self, Host: nameOf(self), Self: true, At: time.Now(), Rows: rows}
 }
 
 // withOwn computes this host's answer while it waits for the others, and puts it before them.
@@ -132,15 +134,19 @@ func (t *Topic[Args, Row]) askOthers(
 	})
 
 	rows, reasons := make([][]Row, len(members)), make([]string, len(members))
+	arrivals := make([]time.Time, len(members))
 	var wg sync.WaitGroup
 	for i, h := range members {
-		wg.Go(func() { rows[i], reasons[i] = t.askHost(ctx, h, argsFor(h.ID)) })
+		wg.Go(func() {
+			rows[i], reasons[i] = t.askHost(ctx, h, argsFor(h.ID))
+			arrivals[i] = time.Now()
+		})
 	}
 	wg.Wait()
 
 	for i, h := range members {
 		if reasons[i] == "" || reasons[i] == report.GapTruncated {
-			answers = append(answers, Answer[Row]{HostID: h.ID, Host: nameOf(h), Rows: rows[i]})
+			answers = append(answers, Answer[Row]{HostID: h.ID, Host: nameOf(h), At: arrivals[i], Rows: rows[i]})
 		}
 		if reasons[i] != "" {
 			gaps = append(gaps, report.Gap{HostID: h.ID.String(), Host: nameOf(h), Reason: reasons[i]})

@@ -124,6 +124,9 @@ func (l *Logger) review(s subject, state *mesh.State, now time.Time) {
 	l.allowForStart(s, o, host, replicas)
 
 	if o.countsNow(s, current, lasted) {
+		if !o.counts {
+			l.recordBeginning(s, o, host)
+		}
 		o.counts = true
 		if !o.warned && o.warnings.AllowN(now, 1) {
 			l.logBeginning(s, o, state, host, replicas)
@@ -131,6 +134,9 @@ func (l *Logger) review(s subject, state *mesh.State, now time.Time) {
 		}
 	}
 
+	if current == up && o.counts {
+		l.recordEnd(s, host)
+	}
 	switch {
 	case current == down, current == gone && o.mayReturn(s, lasted):
 		return

@@ -47,7 +47,7 @@ func (s Saved) hasOutdatedName(file File, stateDir string) bool {
 		return false
 	}
 
-	lastGood := readLastGood(stateDir)
+	lastGood := ReadLastGood(stateDir)
 	last := lastGood["nickname"]
 	return lastGood != nil && last.Source != SourceCommandLine && last.Value != value
 }

@@ -105,7 +105,7 @@ func (f File) FallBack(faults []error, warnings []string, stateDir string) bool 
 	// Saved flags are those that a launch or `weft set` has stored in the state. If they are corrupt, the launch
 	// reports that itself.
 	saved, _ := ReadSaved(stateDir)
-	lastGood := readLastGood(stateDir)
+	lastGood := ReadLastGood(stateDir)
 
 	// Repair each flag that a fault or a warning names. The first case that fits applies.
 	for _, name := range slices.Concat(faulty, flagsNamedIn(strings.Join(warnings, "\n"))) {
@@ -176,8 +176,8 @@ func (v Values) SaveAsLastGood(stateDir string) error {
 	return router.WriteFileDurable(filepath.Join(stateDir, router.LastGoodFile), b)
 }
 
-// readLastGood returns what SaveAsLastGood has stored, or nil if that is missing or corrupt.
-func readLastGood(stateDir string) (v Values) {
+// ReadLastGood returns what SaveAsLastGood has stored, or nil if that is missing or corrupt.
+func ReadLastGood(stateDir string) (v Values) {
 	b, err := os.ReadFile(filepath.Join(stateDir, router.LastGoodFile))
 	if err != nil || json.Unmarshal(b, &v) != nil {
 		return nil

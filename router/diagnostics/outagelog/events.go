@@ -1,0 +1,38 @@
+package outagelog
+
+import (
+	"weft/internal/event"
+	"weft/mesh"
+)
+
+// Unlike the log, the events include every outage that counts, because they have limits of their own. A replica has
+// none here: its host records what happens to it.
+
+// recordBeginning records that a subject is down. host is that of the outage's cause.
+func (l *Logger) recordBeginning(s subject, o *outage, host mesh.Host) {
+	switch s.kind {
+	case kindHost:
+		change := host.Record.Change(event.HostFail)
+		if o.services != "" {
+			change.Detail = "lost " + o.services
+		}
+		change.Record(l.opts.Log)
+	case kindService:
+		l.recordService(event.ServiceLost, s, "no healthy replica")
+	}
+}
+
+// recordEnd records that a subject is up again.
+func (l *Logger) recordEnd(s subject, host mesh.Host) {
+	switch s.kind {
+	case kindHost: // the mesh reports this too, but may have done so before the failure was recorded
+		host.Record.Change(event.HostReturn).Record(l.opts.Log)
+	case kindService:
+		l.recordService(event.ServiceReturn, s, "")
+	}
+}
+
+func (l *Logger) recordService(code string, s subject, detail string) {
+	name := l.serviceOf(s)
+	event.Change{Code: code, Name: name, Detail: detail, Subject: "service " + name}.Record(l.opts.Log)
+}
