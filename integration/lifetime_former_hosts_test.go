@@ -32,7 +32,7 @@ func TestTokenListsFormerHosts(t *testing.T) {
 	for _, h := range hs[:2] {
 		eventually(t, 2*time.Minute, h.Name()+" forgets the worker", func() error {
 			log, err := h.ReadFile("/run/weft/router.log")
-			if err == nil && !strings.Contains(string(log), "forgot former hosts") {
+			if err == nil && !strings.Contains(string(log), "deleted the records of removed hosts") {
 				return errText(tail(string(log), 1000))
 			}
 			return err

@@ -85,7 +85,7 @@ func (j *joins) join(ctx context.Context, attempt joinAttempt) (peer.ID, error) 
 	}
 
 	j.counters.add("joins")
-	j.log.Info("joined", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
+	j.log.Info("connected to a peer", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
 	// The other members may not have what this peer has brought, such as its own oplog.
 	j.outbox.forward(newEntries)
 	return l.id, nil
@@ -112,7 +112,7 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	}
 
 	j.counters.add("joins_served")
-	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
+	j.log.Info("a peer is connecting", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
 	j.outbox.forward(newEntries)
 	// An earlier attempt from this address may have been refused, and that notice is now obsolete.
 	j.clearNotice("refused-host " + l.sess.RemoteAddr().Addr().String())

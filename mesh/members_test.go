@@ -111,7 +111,7 @@ func TestForgetHostsSparesReturningHosts(t *testing.T) {
 
 			announced := m.announces(func() { m.ForgetHosts(m.State(), []peer.ID{x.id}) })
 			m.disk.flush()
-			got := []bool{announced, m.IsForgotten(x.id), !m.Keyring().IsMember(x.id), m.Counters()["hosts_forgotten"] == 1, m.output.count("forgot former hosts") == 1}
+			got := []bool{announced, m.IsForgotten(x.id), !m.Keyring().IsMember(x.id), m.Counters()["hosts_forgotten"] == 1, m.output.count("deleted the records of removed hosts") == 1}
 			for _, key := range []string{recordKey(x.id), joinedKey(x.id), heardKey(x.id)} {
 				got = append(got, m.store.buckets[bucketMesh][key] == nil)
 			}

@@ -53,7 +53,7 @@ func TestWriterKeepsTheRecordCurrent(t *testing.T) {
 			}
 		}
 
-		for line, want := range map[string]int{"local endpoints changed": 1, "cannot open a new oplog epoch": 1, "cannot write the host record": 3} {
+		for line, want := range map[string]int{"this host advertises new underlay addresses": 1, "cannot open a new oplog epoch": 1, "cannot write the host record": 3} {
 			if m.output.count(line) != want {
 				t.Errorf("want %q %d times:\n%s", line, want, &m.output)
 			}

@@ -93,7 +93,7 @@ func (r *Router) abandonMesh() error {
 	if !r.maySwitch() {
 		return nil
 	}
-	r.log.Info("giving up this host's empty mesh to join another", "founding", r.mesh.State().OtherMesh)
+	r.log.Info("giving up this host's empty mesh to join another", "instance", r.mesh.State().OtherMesh)
 	if err := mesh.ClearSoloMesh(r.db); err != nil {
 		return err
 	}

@@ -87,7 +87,7 @@ func (l *pendingListener) retryOpen(ctx context.Context, open Open) net.Listener
 		opened, err := open(ctx)
 		l.setErr(err)
 		if err == nil {
-			l.set.Log.Info("the missing listener is open now", "setting", l.setting, "address", l.address)
+			l.set.Log.Info("listening on an address that was unavailable", "setting", l.setting, "address", l.address)
 			return opened
 		}
 	}

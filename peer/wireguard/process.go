@@ -78,7 +78,7 @@ func startProcess(ctx context.Context, opts Options) (pid int, err error) {
 
 	answer, err := awaitReady(ctx, readEnd)
 	if err == nil && answer == readyOK {
-		opts.Log.Info("device process started", "pid", cmd.Process.Pid)
+		opts.Log.Info("started the userspace WireGuard process", "pid", cmd.Process.Pid)
 		// Do not wait for the child, which must outlive this process. If it exits first, reapChild collects the
 		// zombie. Release overwrites Pid, so it is read first.
 		pid := cmd.Process.Pid

@@ -145,7 +145,7 @@ func (m *Manager) adoptCheckpoint(ring *ringView) error {
 		return err
 	}
 	m.checkpointInstance.Store(base.Instance)
-	m.opts.Log.Info("following a checkpoint, which weft 0.10.0 and earlier cannot read",
+	m.opts.Log.Info("using a checkpoint of the IPAM history, which weft 0.10.0 and earlier cannot read",
 		"instance", base.Instance, "voters", ring.labels(base.Voters))
 	return nil
 }

@@ -28,7 +28,7 @@ const upToDate Staleness = ""
 // state is stale. A contradiction is stored in the state file until both Confirm and Adopt have been called.
 const (
 	New      Staleness = "the state file is new"
-	Rebooted Staleness = "the host was rebooted since"
+	Rebooted Staleness = "either a reboot, or the last router failed to start or met no peer"
 	Away     Staleness = "the router was not running for a while"
 	Asleep   Staleness = "the router did not run for a while, as when a host is suspended"
 )
@@ -180,6 +180,7 @@ func (f *File) stalenessFromMark(path string) Staleness {
 	b, err := os.ReadFile(path)
 	switch {
 	case os.IsNotExist(err):
+		// A router that fails to start, or meets no peer, leaves no mark either.
 		return Rebooted
 	case err != nil:
 		return Staleness(err.Error())

@@ -13,7 +13,7 @@ import (
 var nicknameKeys = map[string]string{
 	"peer":    "nickname",
 	"relay":   "relay_nickname",
-	"founder": "founder_nickname",
+	"creator": "creator_nickname",
 }
 
 // New returns a logger that writes to log. nickname returns "" for an unknown host. It is called with the locks of any

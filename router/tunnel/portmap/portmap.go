@@ -236,7 +236,8 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	m.mu.Unlock()
 
 	if changed {
-		m.opts.Log.Info("the port mapping has changed", "gateway", place.Gateway, "endpoint", granted.external)
+		m.opts.Log.Info("the port mapping on the NAT gateway has changed",
+			"gateway", place.Gateway, "endpoint", granted.external)
 		m.opts.Changed()
 	}
 	granted.place = place // requestLease sets it only in a lease that was granted
