@@ -111,7 +111,7 @@ func (u *upstreamList) loadLocked() {
 
 	// The files may have changed without naming other servers.
 	if u.raw == nil || !slices.Equal(usable, u.fromFiles) {
-		u.log.Info("using upstream DNS servers", "path", u.confPath, "servers", usable)
+		u.log.Info("read the list of upstream DNS servers", "path", u.confPath, "servers", usable)
 		// The servers of another network may have other answers.
 		if u.raw != nil && u.onChange != nil {
 			u.onChange()

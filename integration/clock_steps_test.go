@@ -49,6 +49,11 @@ func TestClockSteps(t *testing.T) {
 
 	t.Log("a step back")
 	clocks.ignoresStep(t, present.Add(-week))
+	for since, want := range map[string]bool{"10s": false, "1h": true} {
+		if out := do(t, clocks.cloud, "events", "--since", since); strings.Contains(out, "client-add") != want {
+			t.Errorf("the events of the last %s have not kept their age:\n%s", since, out)
+		}
+	}
 	clocks.outlivesSessions(t)
 	clocks.works(t)
 

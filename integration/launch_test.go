@@ -418,6 +418,7 @@ func TestNotRoot(t *testing.T) {
 	// Only Docker's users may read, until a setting admits all.
 	const inGroup = "setpriv --reuid=65534 --regid=65534 --groups=4711 "
 	sh(t, h, "install -m 660 -g 4711 /dev/null /var/run/docker.sock && "+inGroup+public+" hosts")
+	sh(t, h, inGroup+public+" events")
 	sh(t, h, "rm /var/run/docker.sock")
 	runHint(t, h, hintFor(t, h, strings.Join(nobody("hosts"), " "), "permission denied", "weft set"))
 	for verb, want := range map[string]string{
@@ -438,6 +439,8 @@ func TestNotRoot(t *testing.T) {
 	for _, verb := range []string{"token", "doctor", "stop"} {
 		refusedCommand(t, h, nobody(verb), "permission")
 	}
+
+	refusedCommand(t, h, nobody("events"), "only root and Docker's users", "sudo weft events")
 
 	// The router still runs, because the stop was refused.
 	do(t, h, "set", "--http-addr=")

@@ -41,14 +41,14 @@ func (e Event) Description() string {
 
 // Line formats the event in the local time zone. The columns have fixed widths, because later lines may follow.
 func (e Event) Line() string {
-	line := fmt.Sprintf("%s  %-8s  %-19s  %-12s  %s",
+	line := fmt.Sprintf("%s  %-8s  %-20s  %-12s  %s",
 		e.Time.Local().Format(time.DateTime), cmp.Or(e.Host, "-"), e.Code, cmp.Or(e.Name, "-"), e.Description())
 	return OneLine(strings.TrimSpace(line))
 }
 
 const (
 	// sightingSpread is how far apart connected hosts see the same change.
-	sightingSpread = time.Minute
+	sightingSpread = 20 * time.Second
 	// maxSightings limits the changes of one subject that Sightings remembers.
 	maxSightings = 64
 )
@@ -77,16 +77,24 @@ func (s Sightings) Merge(events []Event) []Event {
 }
 
 // originalOf returns the listed event that e repeats, or nil.
-func (s Sightings) originalOf(e Event) *Event {
+func (s Sightings) originalOf(e Event) (original *Event) {
 	earlier := s[e.Subject]
-	for i, original := range slices.Backward(earlier) {
-		// A host that was away sees the subject's latest change whenever it returns.
-		inTime := i == len(earlier)-1 || e.Time.Sub(original.Time).Abs() < sightingSpread
-		// No host sees one change twice.
-		sawBoth := slices.ContainsFunc(e.SeenBy, func(h string) bool { return slices.Contains(original.SeenBy, h) })
-		if original.Code == e.Code && inTime && !sawBoth {
-			return original
+	distance := sightingSpread
+	for i, candidate := range slices.Backward(earlier) {
+		// A host sees each change once and in order, so e is later than whatever its host has seen.
+		if slices.ContainsFunc(e.SeenBy, func(h string) bool { return slices.Contains(candidate.SeenBy, h) }) {
+			break
+		}
+		if candidate.Code != e.Code {
+			continue
+		}
+
+		// The nearest in time wins. Without one, a host that was away may see the latest change late.
+		if d := e.Time.Sub(candidate.Time).Abs(); d < distance {
+			original, distance = candidate, d
+		} else if i == len(earlier)-1 {
+			original = candidate
 		}
 	}
-	return nil
+	return original
 }

@@ -15,6 +15,11 @@ func TestSightings(t *testing.T) {
 		"two outages":                {"0 a fail,1 b fail,9 a return,9 b return,20 b fail,21 a fail", "fail ab,return ab,fail ba"},
 		"one host sees it twice":     {"0 a fail,20 a fail", "fail a,fail a"},
 		"other hosts see the second": {"0 a fail,9 a return,500 b fail,509 b return", "fail a,return a,fail b,return b"},
+		"one host missed the first":  {"0 a fail,3 a return,6 a stop,6 b stop,9 b fail", "fail a,return a,stop ab,fail b"},
+		"two outages, much later": {
+			"0 a fail,3 a return,6 a fail,9 a return|1 b fail,4 b return,7 b fail,10 b return",
+			"fail a,return a,fail a,return a",
+		},
 		"a host that was off":        {"0 a return,90000 b return", "return ab"},
 		"in a later response":        {"0 a fail|1 b fail", "fail a"},
 		"a whole outage, much later": {"0 a fail|300 a return|1 b fail,301 b return", "fail a,return a"},

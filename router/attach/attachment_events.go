@@ -19,6 +19,14 @@ func (a *attachment) change(code, detail string) event.Change {
 	return event.Of(code, cmp.Or(a.Name, a.listedName, shortKey(a.Key)), detail)
 }
 
+// noun returns what the log calls the attachment.
+func (a *attachment) noun() string {
+	if a.isOwn() {
+		return "internal namespace"
+	}
+	return "container"
+}
+
 // started returns the event of the container's start.
 func (a *attachment) started() event.Change {
 	detail := joinAddrs(a.addresses())

@@ -5,13 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"weft/api"
 	"weft/api/report"
 	"weft/dev/fakecore"
+	"weft/dev/testenv"
 	"weft/internal/event"
 	"weft/mesh"
 	"weft/peer"
@@ -43,7 +48,8 @@ func newTestMesh(t *testing.T) *testMesh {
 
 func (m *testMesh) restart(i int) {
 	m.recorders[i], m.services[i] = start(m.dirs[i]), meshquery.New(&m.state, m)
-	if history := NewHistory(m.recorders[i], m.services[i]); i == 0 {
+	history := NewHistory(m.recorders[i], m.services[i])
+	if i == 0 {
 		m.history = history
 	}
 }
@@ -184,6 +190,43 @@ func TestNameIsAWord(t *testing.T) {
 		}, name)
 		if err != nil || namesOf(got) != want {
 			t.Errorf("%q selects %q (%v), want %q", name, namesOf(got), err, want)
+		}
+	}
+}
+
+func TestRouteRefusesOtherUsers(t *testing.T) {
+	testenv.NeedRoot(t)
+	dir := t.TempDir()
+	server, err := api.New(api.Options{
+		Socket:   filepath.Join(dir, "weft.sock"),
+		HTTPAddr: "127.0.0.1:0",
+		AllUsers: true,
+		Routes:   newTestMesh(t).history.Routes(),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	exited := make(chan error, 1)
+	go func() { exited <- server.Run(t.Context()) }()
+	select {
+	case <-server.Ready():
+		t.Cleanup(func() { <-exited })
+	case err := <-exited:
+		t.Fatal(err)
+	}
+	addr, err := os.ReadFile(filepath.Join(dir, "http-addr"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const get = `exec 3<>/dev/tcp/${0/:/\/}; printf 'GET /events HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3; cat <&3`
+	for user, status := range map[uint32]string{0: "200", 65002: "403"} {
+		client := exec.CommandContext(t.Context(), "bash", "-c", get, strings.TrimSpace(string(addr)))
+		client.Dir = "/"
+		client.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
+		if out, err := client.CombinedOutput(); !strings.Contains(string(out), "HTTP/1.0 "+status) {
+			t.Errorf("user %d got %.200q (%v), want the status %s", user, out, err, status)
 		}
 	}
 }

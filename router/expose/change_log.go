@@ -45,7 +45,8 @@ func (s settings) portsMissingFrom(other settings) (published, imported map[stri
 		}
 	}
 	for _, i := range s.Imported {
-		if name := i.qualifiedName(); !inOther[i.forwardSpec()] {
+		if !inOther[i.forwardSpec()] {
+			name := i.qualifiedName()
 			imported[name] = append(imported[name], i.meshPort()+" to "+i.To)
 		}
 	}
