@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"weft/api/report"
 	"weft/internal/netlab"
 )
 
@@ -69,7 +68,7 @@ func TestEvents(t *testing.T) {
 func compareEvents(output string, want []string) error {
 	var codes []string
 	for line := range strings.Lines(output) {
-		var e report.Event
+		var e struct{ Code string }
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
 			return err
 		}
