@@ -91,7 +91,6 @@ func TestHintsForVerbsOfOtherTools(t *testing.T) {
 		verb("node ls", "weft hosts", "true"),
 		verb("ls", "weft hosts", "true", ",", " &&", " or ", " && "),
 		verb("ip", "weft ps", "true"),
-		verb("whois", "weft containers", "true"),
 		verb("netcheck", "weft doctor", "true"),
 		verb("serve", "weft expose", "weft status | grep Imported", "NAME:PORT", "db:5432"),
 		verb("publish", "weft expose", "weft status | grep Published.*db:5432", "PORT:NAME:PORT", "8080:db:5432"),

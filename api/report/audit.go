@@ -19,6 +19,9 @@ type Audit struct {
 	Incomplete bool     `json:"Incomplete"`
 	Label      string   `json:"Label,omitempty"`   // the label weft.allow that admits the clients
 	Caveats    []string `json:"Caveats,omitempty"` // how Label differs from Clients
+
+	Host   string `json:"Host,omitempty"` // as in Host.Name
+	HostID string `json:"HostID,omitempty"`
 }
 
 // AuditedClient is a source that has connected to an audited container with one protocol.
@@ -31,8 +34,9 @@ type AuditedClient struct {
 
 // renderAudit returns an audit's part of `weft denied`. The label comes last, so that the caveats are read first.
 func renderAudit(a Audit, now time.Time) string {
-	text := fmt.Sprintf("%s on %s is open. Its clients since %s (a job that ran only earlier is missing):\n",
-		OneLine(a.Name), OneLine(strings.Join(a.Networks, " and ")), a.Since.Local().Format("2006-01-02 15:04 MST"))
+	text := fmt.Sprintf("%s on %s is open to %s. Its clients since %s (a job that ran only earlier is missing):\n",
+		OneLine(a.Name), OneLine(a.Host), OneLine(strings.Join(a.Networks, " and ")),
+		a.Since.Local().Format("2006-01-02 15:04 MST"))
 
 	rows := [][]string{{"  CLIENT", "PROTOCOL", "PORTS", "LAST"}}
 	for _, c := range a.Clients {

@@ -10,10 +10,9 @@ import (
 	"weft/internal/stringers"
 )
 
-// Workload is a row of `weft containers`: a container, pod or network namespace. Those on other hosts are known only
-// from their DNS records.
+// Workload is a row of `weft containers`: a container, pod or network namespace.
 type Workload struct {
-	Name   string `json:"Name"` // the runtime's name for it on this host, or else its canonical DNS name, or else ID
+	Name   string `json:"Name"` // the runtime's name for it if that is known, or else its canonical DNS name, or else ID
 	ID     string `json:"ID"`   // as in Container
 	Host   string `json:"Host"` // as in Host.Name
 	HostID string `json:"HostID"`
@@ -23,11 +22,31 @@ type Workload struct {
 	IPv6Addresses []netip.Addr `json:"IPv6Addresses,omitempty"`
 	Names         []string     `json:"Names"`            // its DNS names, without the mesh domain
 	Health        string       `json:"Health"`           // one of the Replica constants, or WorkloadStopped
-	Access        *Access      `json:"Access,omitempty"` // known only for this host's running workloads
+	Access        *Access      `json:"Access,omitempty"` // nil if it is unknown
 	Copy          string       `json:"Copy,omitempty"`   // as in Copy.Role, if its Compose service has state
+
+	State string `json:"State,omitempty"` // the reason for Health, if one of the constants below gives it
 }
 
-// WorkloadStopped is the Health of a workload on this host that keeps its addresses while it is not running.
+// The values of Workload.State.
+const (
+	WorkloadPaused       = "paused"
+	WorkloadRestarting   = "restarting"   // it has exited, and Docker is about to start it again
+	WorkloadDisconnected = "disconnected" // it runs, but has no address on its weft networks
+)
+
+func (w Workload) key() containerKey { return containerKey{w.HostID, w.ID} }
+
+// Matches reports whether a word occurs in one of the row's columns, or in the workload's ID or DNS names.
+func (w Workload) Matches(word string) bool {
+	addrs := stringers.Strings(slices.Concat(w.Addresses, w.IPv6Addresses))
+	cells := []string{w.Name, w.Host, cmp.Or(w.State, w.Health)}
+	// A short word, such as "db", occurs in many IDs by chance.
+	isID := len(word) >= 4 && strings.HasPrefix(w.ID, word)
+	return isID || anyContains(word, slices.Concat(cells, w.Networks, addrs, w.Names, w.Access.Words())...)
+}
+
+// WorkloadStopped is the Health of a workload that is not running.
 const WorkloadStopped = "stopped"
 
 // Access describes what the firewall enforces for a workload.
@@ -74,9 +93,9 @@ func IsInfrastructure(key string) bool {
 	return strings.HasPrefix(key, "weft:") || strings.HasPrefix(key, "held:") || strings.HasPrefix(key, ClientPrefix)
 }
 
-// Workloads returns the rows of `weft containers`, sorted by name and host. A workload is a user's container, pod or
-// network namespace on any member. [Containers] lists more: also the hosts that have left, and infrastructure, such as
-// WireGuard clients and the router's own namespaces.
+// Workloads returns the workloads that a report knows, sorted by name and host: this host's, and those with DNS records
+// on the other members. [Inventory.Workloads] completes them. [Containers] also lists the hosts that have left, and
+// infrastructure, such as WireGuard clients and the router's own namespaces.
 func Workloads(r Report) []Workload {
 	members := membersByID(r)
 	networks := r.networkIndex()
@@ -94,9 +113,7 @@ func Workloads(r Report) []Workload {
 		subnets[a.hostAddr] = a.subnet
 	}
 
-	domainSuffix := ""
 	if r.DNS != nil {
-		domainSuffix = "." + strings.TrimSuffix(r.DNS.Domain, ".")
 		for _, e := range r.DNS.Entries {
 			if e.Canonical {
 				canonicalNames[containerKey{e.Peer, ShortContainer(e.Container)}] = strings.TrimSuffix(e.Name, ".")
@@ -130,19 +147,8 @@ func Workloads(r Report) []Workload {
 			}
 		}
 
-		// List its DNS names without the domain. The first that is not a wildcard can serve as the workload's name.
-		firstName := ""
-		for _, name := range container.Names {
-			// A name that begins with the container's ID is only the target of its SRV records.
-			if strings.HasPrefix(name, container.Container+".") {
-				continue
-			}
-			name = strings.TrimSuffix(strings.TrimSuffix(name, "."), domainSuffix)
-			workload.Names = append(workload.Names, name)
-			if firstName == "" && !strings.HasPrefix(name, "*") {
-				firstName = name
-			}
-		}
+		var firstName string
+		workload.Names, firstName = r.shortNames(container.Container, container.Names)
 
 		// The name in the attachment is the best, but only this host's containers have one. DNS names come next.
 		workload.Name = cmp.Or(attachments[key].Name, canonicalNames[key], firstName, workload.ID)
@@ -154,15 +160,38 @@ func Workloads(r Report) []Workload {
 	return all
 }
 
-// DescribeUnlisted returns a line that counts the running containers which [Workloads] lacks, or "" if there are none.
-func DescribeUnlisted(r Report) string {
+// shortNames returns a container's DNS names without the domain, and the first that is no wildcard, which can serve as
+// the workload's name.
+func (r Report) shortNames(id string, fqdns []string) (names []string, first string) {
+	domainSuffix := ""
+	if r.DNS != nil {
+		domainSuffix = "." + strings.TrimSuffix(r.DNS.Domain, ".")
+	}
+
+	for _, name := range fqdns {
+		// A name that begins with the container's ID is only the target of its SRV records.
+		if strings.HasPrefix(name, id+".") {
+			continue
+		}
+		name = strings.TrimSuffix(strings.TrimSuffix(name, "."), domainSuffix)
+		names = append(names, name)
+		if first == "" && !strings.HasPrefix(name, "*") {
+			first = name
+		}
+	}
+	return names, first
+}
+
+// DescribeUnlisted returns a line that counts the running containers which Workloads lacks, or "" if there are none.
+func (inv Inventory) DescribeUnlisted() string {
+	r := inv.Report
 	if r.DNS == nil {
 		return ""
 	}
 
 	var counts []string
 	for _, host := range sortedMembers(r) {
-		if n := r.DNS.Unnamed[host.ID]; n > 0 {
+		if n := r.DNS.Unnamed[host.ID]; n > 0 && inv.Occupants[host.ID] == nil {
 			counts = append(counts, fmt.Sprintf("%d on %s", n, host.displayName()))
 		}
 	}
@@ -204,7 +233,8 @@ func workloadRows(workloads []Workload, formatList func([]string) string) [][]st
 	rows := [][]string{{"NAME", "HOST", "NETWORKS", "ADDRESSES", "HEALTH"}}
 	for _, w := range workloads {
 		addrs := stringers.Strings(w.Addresses)
-		rows = append(rows, []string{w.Name, w.Host, formatList(w.Networks), formatList(addrs), w.Health})
+		health := cmp.Or(w.State, w.Health)
+		rows = append(rows, []string{w.Name, w.Host, formatList(w.Networks), formatList(addrs), health})
 	}
 	return rows
 }

@@ -9,12 +9,13 @@ import (
 	"time"
 )
 
-// Denied lists the connections that a host has denied in the last 10 minutes.
+// Denied lists the connections that hosts have denied in the last 10 minutes.
 type Denied struct {
 	Connections []Denial `json:"Connections"` // the most recent first
-	// Incomplete means that the kernel has no room for further connections, which it denies without recording them.
+	// Incomplete means that a host's kernel has no room for further connections, which it denies without recording them.
 	Incomplete bool    `json:"Incomplete"`
 	Audits     []Audit `json:"Audits,omitempty"` // of the containers that have the label weft.audit
+	Gaps       Gaps    `json:"Gaps,omitempty"`
 }
 
 // Denial counts the denied packets from one address to one port.
@@ -26,6 +27,9 @@ type Denial struct {
 	Packets  uint64    `json:"Packets"`
 	Last     time.Time `json:"Last"`     // of the last packet, to the second
 	DeniedBy string    `json:"DeniedBy"` // DeniedByRules or DeniedByPolicy
+
+	Host   string `json:"Host,omitempty"` // that has denied it, as in Host.Name
+	HostID string `json:"HostID,omitempty"`
 }
 
 // Compare orders denials as `weft denied` lists them, the most recent first.
@@ -139,7 +143,7 @@ func (r Report) hostOf(a netip.Addr) (host string) {
 
 // RenderDenied formats the table that `weft denied` prints.
 func RenderDenied(denied Denied, now time.Time) string {
-	rows := [][]string{{"SOURCE", "TARGET", "PORT", "PACKETS", "LAST", "NETWORK", "DENIED BY"}}
+	rows := [][]string{{"SOURCE", "TARGET", "PORT", "PACKETS", "LAST", "NETWORK", "DENIED BY", "HOST"}}
 	for _, c := range denied.Connections {
 		port := c.Protocol
 		if c.Port != 0 {
@@ -153,16 +157,18 @@ func RenderDenied(denied Denied, now time.Time) string {
 			roughDuration(now.Sub(c.Last)) + " ago",
 			cmp.Or(c.Target.Network, c.Source.Network),
 			c.DeniedBy,
+			c.Host,
 		})
 	}
 
 	text := renderRows(rows)
 	switch {
 	case len(denied.Connections) == 0:
-		text += "This host has denied nothing in the last 10 minutes. Denials are recorded on the target's host.\n"
+		text += "No denied connection is recorded for the last 10 minutes.\n"
 	case denied.Incomplete:
-		text += "The list is full: further connections are denied, but not recorded.\n"
+		text += "A host's list is full: further connections are denied, but not recorded.\n"
 	}
+	text += denied.Gaps.Footer()
 
 	for _, a := range denied.Audits {
 		text += "\n" + renderAudit(a, now)

@@ -42,7 +42,7 @@ func TestRenderDenied(t *testing.T) {
 	now := time.Unix(1000, 0)
 	denial := func(source, protocol string, port uint16, age time.Duration, by string) Denial {
 		target := DenialEnd{Address: addr("10.33.1.1")}
-		return Denial{DenialEnd{Address: addr(source)}, target, protocol, port, 3, now.Add(-age), by}
+		return Denial{DenialEnd{Address: addr(source)}, target, protocol, port, 3, now.Add(-age), by, "host1", "a"}
 	}
 	denied := Denied{
 		Incomplete: true,
@@ -55,22 +55,22 @@ func TestRenderDenied(t *testing.T) {
 	}
 
 	r.NameDenials(denied.Connections)
-	want := `SOURCE                  TARGET                           PORT      PACKETS  LAST     NETWORK  DENIED BY
-api (10.33.0.1)         netns:/run/netns/db (10.33.1.1)  5432/tcp  3        2s ago   shop     access rules
-printer (192.0.2.7)     netns:/run/netns/db (10.33.1.1)  53/udp    3        9s ago   -        access rules
-10.33.0.9 on host2[2J  netns:/run/netns/db (10.33.1.1)  icmp      3        60s ago  -        access rules
-198.51.100.1            netns:/run/netns/db (10.33.1.1)  9/sctp    3        5m ago   -        NetworkPolicy
-The list is full: further connections are denied, but not recorded.
+	want := `SOURCE                  TARGET                           PORT      PACKETS  LAST     NETWORK  DENIED BY      HOST
+api (10.33.0.1)         netns:/run/netns/db (10.33.1.1)  5432/tcp  3        2s ago   shop     access rules   host1
+printer (192.0.2.7)     netns:/run/netns/db (10.33.1.1)  53/udp    3        9s ago   -        access rules   host1
+10.33.0.9 on host2[2J  netns:/run/netns/db (10.33.1.1)  icmp      3        60s ago  -        access rules   host1
+198.51.100.1            netns:/run/netns/db (10.33.1.1)  9/sctp    3        5m ago   -        NetworkPolicy  host1
+A host's list is full: further connections are denied, but not recorded.
 `
 	if diff := cmp.Diff(want, RenderDenied(denied, now)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
 
-func TestNoDenialsPointToTheTargetsHost(t *testing.T) {
-	header, note, _ := strings.Cut(RenderDenied(Denied{}, time.Now()), "\n")
-	if !strings.HasPrefix(header, "SOURCE ") || !strings.Contains(note, "recorded on the target's host") {
-		t.Errorf("header %q, note %q; want the table's header and a note about the target's host", header, note)
+func TestEmptyListOfDenialsNamesItsGaps(t *testing.T) {
+	got := RenderDenied(Denied{Gaps: Gaps{{Host: "host3", Reason: GapOff}}}, time.Now())
+	if !strings.HasPrefix(got, "SOURCE ") || !strings.HasSuffix(got, "minutes.\nThe list is incomplete for host3 (off).\n") {
+		t.Errorf("want the header, a note and the gap:\n%s", got)
 	}
 }
 

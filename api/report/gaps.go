@@ -1,6 +1,7 @@
 package report
 
 import (
+	"slices"
 	"strings"
 
 	"weft/internal/abridge"
@@ -12,6 +13,7 @@ const (
 	GapOlder     = "older-release" // its release does not know the query
 	GapNoAnswer  = "no-answer"     // its answer was late, an error or malformed
 	GapTruncated = "truncated"     // it has answered, but had more rows than an answer can hold
+	GapNeedsRoot = "needs-root"    // the caller is neither root nor a user of Docker, so the host was not asked
 )
 
 // Gap is a host whose answer to a mesh-wide query is missing or incomplete.
@@ -28,7 +30,7 @@ type Gaps []Gap
 func (gaps Gaps) Line() string {
 	const maxNamed = 8
 	var groups []string
-	for _, reason := range []string{GapOff, GapOlder, GapNoAnswer, GapTruncated} {
+	for _, reason := range []string{GapOff, GapOlder, GapNoAnswer, GapTruncated, GapNeedsRoot} {
 		var hosts []string
 		for _, gap := range gaps {
 			if gap.Reason == reason {
@@ -44,4 +46,21 @@ func (gaps Gaps) Line() string {
 		return ""
 	}
 	return OneLine("incomplete for " + strings.Join(groups, "; "))
+}
+
+// Footer returns Line as a sentence below a table, or "".
+func (gaps Gaps) Footer() string {
+	if len(gaps) == 0 {
+		return ""
+	}
+	return "The list is " + gaps.Line() + ".\n"
+}
+
+// Union returns the gaps of two queries. A host that is in both keeps its first reason.
+func (gaps Gaps) Union(others Gaps) Gaps {
+	return slices.Concat(gaps, slices.DeleteFunc(slices.Clone(others), func(gap Gap) bool { return gaps.has(gap.HostID) }))
+}
+
+func (gaps Gaps) has(hostID string) bool {
+	return slices.ContainsFunc(gaps, func(gap Gap) bool { return gap.HostID == hostID })
 }

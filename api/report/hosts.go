@@ -23,7 +23,7 @@ type Host struct {
 	// RTT is 0 if it has not been measured.
 	RTT     time.Duration `json:"RTT,omitempty"`
 	Version string        `json:"Version"`
-	// Containers counts its rows in [Workloads], except the stopped ones. It is nil if they are unknown.
+	// Containers counts its rows in [Inventory.Workloads], except the stopped ones. It is nil if they are unknown.
 	Containers *int `json:"Containers,omitempty"`
 	// LastContact is set only for a host without a working tunnel: see Peer.LastContact.
 	LastContact time.Time `json:"LastContact,omitzero"`
@@ -60,10 +60,14 @@ func (p Peer) displayName() string {
 	return p.Argument()
 }
 
+// Hosts is [Inventory.Hosts] for a report alone.
+func Hosts(r Report) []Host { return Inventory{Report: r}.Hosts() }
+
 // Hosts returns the members of the mesh, sorted by nickname. It omits removed and evicted hosts.
-func Hosts(r Report) []Host {
+func (inv Inventory) Hosts() []Host {
+	r := inv.Report
 	containers := map[string]int{}
-	for _, w := range Workloads(r) {
+	for _, w := range inv.Workloads() {
 		if w.Health != WorkloadStopped {
 			containers[w.HostID]++
 		}
@@ -71,8 +75,8 @@ func Hosts(r Report) []Host {
 
 	hosts := hostPaths(r)
 	for i, h := range hosts {
-		// Other hosts' containers are known only from their DNS records.
-		if r.DNS != nil || h.ID == r.Router.ID {
+		// The containers of a host that has not answered are known only from their DNS records.
+		if r.DNS != nil || h.ID == r.Router.ID || inv.hasAllOf(h.ID) {
 			hosts[i].Containers = new(containers[h.ID])
 		}
 	}

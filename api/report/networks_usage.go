@@ -14,7 +14,7 @@ type NetworkUsage struct {
 	Name       string       `json:"Name,omitempty"`      // empty for a subnet that workloads use without a network
 	Subnet     netip.Prefix `json:"Subnet,omitzero"`     // invalid until the network's first container starts
 	IPv6Subnet netip.Prefix `json:"IPv6Subnet,omitzero"` // valid if it is dual-stack on any host
-	// InUse counts the addresses that are assigned on this host, and those with a DNS name on the others.
+	// InUse counts the addresses that are assigned. On a host that has not answered, only those with a DNS name count.
 	InUse int      `json:"InUse"`
 	Size  int      `json:"Size"`  // how many addresses can be assigned
 	Hosts []string `json:"Hosts"` // that have the network or an address in it, as in Host.Name
@@ -70,10 +70,10 @@ type subnetUse struct {
 }
 
 // usesBySubnet groups the addresses that members use by their subnet.
-func usesBySubnet(r Report) map[netip.Prefix]subnetUse {
-	members := membersByID(r)
+func (inv Inventory) usesBySubnet() map[netip.Prefix]subnetUse {
+	members := membersByID(inv.Report)
 	uses := map[netip.Prefix]subnetUse{}
-	for _, a := range addressesInUse(r) {
+	for _, a := range inv.addressesInUse() {
 		if _, isMember := members[a.host]; !isMember || !a.subnet.IsValid() {
 			continue
 		}
@@ -86,12 +86,16 @@ func usesBySubnet(r Report) map[netip.Prefix]subnetUse {
 	return uses
 }
 
+// Networks is [Inventory.Networks] for a report alone.
+func Networks(r Report) []NetworkUsage { return Inventory{Report: r}.Networks() }
+
 // Networks returns the rows of `weft networks`, sorted by name and subnet, with unnamed subnets last. A row is a pair
 // of a name and a subnet, so hosts that disagree about either yield several rows.
-func Networks(r Report) []NetworkUsage {
+func (inv Inventory) Networks() []NetworkUsage {
+	r := inv.Report
 	knownHere := r.networkIndex()
 	members := sortedMembers(r)
-	useBySubnet := usesBySubnet(r)
+	useBySubnet := inv.usesBySubnet()
 
 	// There is a row for each network that this host knows, and for each subnet in which addresses are in use.
 	rows := map[Network]bool{}

@@ -59,3 +59,8 @@ func fitList(words []string, width int) string {
 	}
 	return list
 }
+
+// anyContains reports whether a word occurs in one of some texts, in any case.
+func anyContains(word string, texts ...string) bool {
+	return strings.Contains(strings.ToLower(strings.Join(texts, "\n")), strings.ToLower(word))
+}

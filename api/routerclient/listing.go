@@ -22,7 +22,6 @@ type Listing struct{ path string }
 var (
 	Hosts            = Listing{"/hosts"}
 	Networks         = Listing{"/networks"}
-	Containers       = Listing{"/containers"}
 	WireGuardClients = Listing{"/clients"}
 	Denied           = Listing{"/denied"}
 	AllAttached      = Listing{"/ps?all=true"} // the containers of all hosts, in the format of `weft ps`
@@ -36,6 +35,22 @@ func Status(table string) Listing {
 	}
 	return Listing{"/status/" + table}
 }
+
+// Containers returns the listing of the containers of all hosts that match a word, which may be empty. As JSON, it has
+// only those of [report.Inventory.KnownWorkloads].
+func Containers(word string) Listing { return Listing{"/containers?filter=" + url.QueryEscape(word)} }
+
+// AllContainers returns the rows that the text of [Containers] has.
+func (c Client) AllContainers(ctx context.Context, word string) (list report.ContainerList, err error) {
+	err = c.api.Read(ctx, Containers(word).path+"&all=true", &list)
+	return list, err
+}
+
+// Ports returns the listing of the published and imported ports of all hosts that match a word, which may be empty.
+func Ports(word string) Listing { return Listing{"/ports?filter=" + url.QueryEscape(word)} }
+
+// Whois returns the listing of the owners of an address.
+func Whois(address string) Listing { return Listing{"/whois?address=" + url.QueryEscape(address)} }
 
 // Attached returns the listing of the named containers of this host, or else of all that run there.
 func Attached(containers []string) Listing {

@@ -26,6 +26,7 @@ var subsystems = []string{"mesh", "ipam", "dns", "host", "peer", "docker"}
 var features = [][]string{
 	{"membership", "plan"},
 	{"diagnostics", "dnsapi", "events"},
+	{"inventory"},
 	{"access"},
 	{"expose"},
 	{"names"},

@@ -90,9 +90,14 @@ func (all ruleEntries) enterSlot(present map[string]*attachment, a *attachment, 
 	case a.Access.overridesLabel(), isUpgraded, a.Access.From == AccessLost && r.Key == "":
 		// The same key links a former name to this one.
 		all.mergeIntoSlot(present, cmp.Or(all[before.Compose.Slot].Key, a.Key), a.Access)
-	case r.Access.Compose.Label == a.Access.Compose.Label && !slices.Contains(strings.Fields(r.Exempt), a.Key):
+	case r.passesTo(a):
 		a.Access = a.Access.inheritFrom(r.Access)
 	}
+}
+
+// passesTo reports whether a slot's rules apply to a container that enters it.
+func (r keptRule) passesTo(a *attachment) bool {
+	return r.Access.Compose.Label == a.Access.Compose.Label && !slices.Contains(strings.Fields(r.Exempt), a.Key)
 }
 
 // endRelabeled ends the rules of each slot whose containers all have another label, which is the user's later word.

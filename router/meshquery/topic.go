@@ -32,7 +32,7 @@ const (
 // Answer holds one host's rows.
 type Answer[Row any] struct {
 	HostID peer.ID // the host that the session has authenticated
-	Host   string  // its nickname
+	Host   string  // its nickname, with its ID if that is ambiguous
 	Self   bool
 	At     time.Time // when it arrived
 	Rows   []Row     // must not be modified
@@ -45,7 +45,14 @@ type Topic[Args, Row any] struct {
 	local   func(context.Context, Args) []Row
 
 	mu     sync.Mutex
-	shared map[string]func() ([]Answer[Row], report.Gaps) // by encoded arguments; each waits for one round of calls
+	shared map[string]*round[Row] // by encoded arguments
+}
+
+// round holds the other hosts' answers to one shared query, once done is closed.
+type round[Row any] struct {
+	done    chan struct{}
+	answers []Answer[Row]
+	gaps    report.Gaps
 }
 
 // Register adds a topic. It must be called before the router serves RPCs.
@@ -60,12 +67,7 @@ func Register[Args, Row any](s *Service, name string, local func(context.Context
 		}
 		return local(ctx, args), nil
 	}
-	return &Topic[Args, Row]{
-		service: s,
-		name:    name,
-		local:   local,
-		shared:  map[string]func() ([]Answer[Row], report.Gaps){},
-	}
+	return &Topic[Args, Row]{service: s, name: name, local: local, shared: map[string]*round[Row]{}}
 }
 
 // Ask asks all hosts in parallel. The first answer is this host's, which is neither bounded nor cleaned, and the others
@@ -88,13 +90,10 @@ func (t *Topic[Args, Row]) AskShared(ctx context.Context, args Args) ([]Answer[R
 	key := string(encoded)
 
 	t.mu.Lock()
-	round := t.shared[key]
-	if round == nil {
-		// The round outlives a caller that gives up, because others may be waiting for it.
-		round = sync.OnceValues(func() ([]Answer[Row], report.Gaps) {
-			return t.askOthers(context.WithoutCancel(ctx), func(peer.ID) Args { return args })
-		})
-		t.shared[key] = round
+	current, isUnderWay := t.shared[key]
+	if !isUnderWay {
+		current = &round[Row]{done: make(chan struct{})}
+		t.shared[key] = current
 		time.AfterFunc(SharedFor, func() {
 			t.mu.Lock()
 			defer t.mu.Unlock()
@@ -102,7 +101,16 @@ func (t *Topic[Args, Row]) AskShared(ctx context.Context, args Args) ([]Answer[R
 		})
 	}
 	t.mu.Unlock()
-	return t.withOwn(ctx, args, round)
+
+	return t.withOwn(ctx, args, func() ([]Answer[Row], report.Gaps) {
+		if !isUnderWay {
+			// The round continues if its first caller gives up, because others may be waiting for it.
+			current.answers, current.gaps = t.askOthers(context.WithoutCancel(ctx), func(peer.ID) Args { return args })
+			close(current.done)
+		}
+		<-current.done
+		return current.answers, current.gaps
+	})
 }
 
 // AskSelf returns only this host's answer, for callers who may not see the others'.
@@ -112,7 +120,16 @@ func (t *Topic[Args, Row]) AskSelf(ctx context.Context, args Args) Answer[Row] {
 	state := t.service.state.Mesh()
 	self, _ := state.Host(state.Self)
 	rows := t.local(ctx, args)
-	return Answer[Row]{HostID: state.Self, Host: nameOf(self), Self: true, At: time.Now(), Rows: rows}
+	return Answer[Row]{HostID: state.Self, Host: hostNamer(state)(self), Self: true, At: time.Now(), Rows: rows}
+}
+
+// Withheld returns the gaps of AskSelf.
+func (t *Topic[Args, Row]) Withheld() (gaps report.Gaps) {
+	members, nameOf := t.service.others()
+	for _, h := range members {
+		gaps = append(gaps, report.Gap{HostID: h.ID.String(), Host: nameOf(h), Reason: report.GapNeedsRoot})
+	}
+	return gaps
 }
 
 // withOwn computes this host's answer while it waits for the others, and puts it before them.
@@ -128,11 +145,7 @@ func (t *Topic[Args, Row]) withOwn(
 func (t *Topic[Args, Row]) askOthers(
 	ctx context.Context, argsFor func(peer.ID) Args,
 ) (answers []Answer[Row], gaps report.Gaps) {
-	members, _ := t.service.state.Members()
-	members = slices.SortedStableFunc(slices.Values(members), func(a, b mesh.Host) int {
-		return cmp.Compare(nameOf(a), nameOf(b))
-	})
-
+	members, nameOf := t.service.others()
 	rows, reasons := make([][]Row, len(members)), make([]string, len(members))
 	arrivals := make([]time.Time, len(members))
 	var wg sync.WaitGroup
@@ -191,4 +204,20 @@ func (t *Topic[Args, Row]) askHost(ctx context.Context, h mesh.Host, args Args) 
 	return rows, ""
 }
 
-func nameOf(h mesh.Host) string { return cmp.Or(h.Record.Nickname, h.ID.String()) }
+// others returns the other members, sorted by nickname.
+func (s *Service) others() (members []mesh.Host, nameOf func(mesh.Host) string) {
+	members, _ = s.state.Members()
+	byNickname := func(a, b mesh.Host) int { return cmp.Compare(a.Record.Nickname, b.Record.Nickname) }
+	return slices.SortedStableFunc(slices.Values(members), byNickname), hostNamer(s.state.Mesh())
+}
+
+// hostNamer returns a function that names a host as `weft hosts` does, so that no host can pass for another.
+func hostNamer(state *mesh.State) func(mesh.Host) string {
+	argument := state.CLINamer()
+	return func(h mesh.Host) string {
+		if argument(h.ID) == h.Record.Nickname {
+			return h.Record.Nickname
+		}
+		return h.Label()
+	}
+}
