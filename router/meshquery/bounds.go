@@ -10,7 +10,7 @@ import (
 	"weft/api/report"
 )
 
-// The limits of one answer, which suffice for about 2,000 containers.
+// The limits of one answer, which suffice for about 1,500 containers.
 const (
 	maxAnswerBytes = 512 << 10
 	// maxAnswerTokens limits the memory of the decoded rows, in which the two bytes "{}" become a whole struct.
