@@ -2,7 +2,6 @@ package explain
 
 import (
 	"net"
-	"net/netip"
 	"testing"
 
 	"weft/api/doctor"
@@ -55,11 +54,12 @@ func TestImportWithoutServer(t *testing.T) {
 func TestStoppedServiceIsNotConfusedWithANamesakeOnABridge(t *testing.T) {
 	w := newCauseWorld(t)
 	w.opts.Listed = func(name string) []report.Service {
-		replica := report.Replica{Nickname: "host2", Address: netip.MustParseAddr("10.33.0.5"), State: report.ReplicaStopped}
-		return []report.Service{{Name: name, Network: "weft", Subnet: prefix("10.32.0.0/12"), Replicas: []report.Replica{replica}}}
+		replicas := []report.Replica{{Nickname: "host2", Address: addr("10.33.0.5"), State: report.ReplicaStopped}}
+		return []report.Service{{Name: name, Network: "weft", Subnet: prefix("10.32.0.0/12"), Replicas: replicas}}
 	}
 	onBridge := func(project, service string) docker.Container {
-		return docker.Container{Name: project + "-" + service + "-1", Networks: []docker.Network{{Names: []string{service}}}}
+		networks := []docker.Network{{Names: []string{service}}}
+		return docker.Container{Name: project + "-" + service + "-1", Networks: networks}
 	}
 
 	const stopped = "host1 !! …cache is stopped on host2…"
@@ -69,4 +69,29 @@ func TestStoppedServiceIsNotConfusedWithANamesakeOnABridge(t *testing.T) {
 	// The operator may mean the other project's web too.
 	w.opts.Docker = fakeDocker{running: []docker.Container{onBridge("blog", "cache"), onBridge("blog", "web")}}
 	w.showsLines(t, "web cache:80", stopped, "host1 ok web (blog-web-1) …", "host1 ok cache (blog-cache-1) …")
+}
+
+// The project shop has removed its cache, so nothing on the mesh has that name.
+func TestRemovedServiceIsNotConfusedWithAnotherProjects(t *testing.T) {
+	for _, tt := range []struct {
+		project    string
+		ownNetwork bool
+		mentioned  bool
+	}{
+		{"blog", true, false},
+		{"blog", false, true},
+		{"shop", true, true},
+	} {
+		cache := docker.Container{
+			Name:     "cache-1",
+			Labels:   map[string]string{"com.docker.compose.project": tt.project},
+			Networks: []docker.Network{{Names: []string{"cache"}, InProject: tt.ownNetwork}},
+		}
+		w := newCauseWorld(t)
+		w.opts.Docker = fakeDocker{running: []docker.Container{cache}}
+		c := connection{sourceArg: "web", targetArg: "cache", sources: []end{{project: "shop"}}}
+		if got := w.namesOutsideMesh(t.Context(), c); (got != nil) != tt.mentioned {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
 }
