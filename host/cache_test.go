@@ -16,6 +16,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // watchedHost is a testHost whose events the test processes itself, in place of Watch, so that it
@@ -108,6 +110,38 @@ func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 	t.Logf("an attach allocates %d times beside few containers, %d times beside 500", few, many)
 	if many > 3*few {
 		t.Error("the work of an attach grows with the number of containers")
+	}
+}
+
+// A grant of addresses changes one set. That needs no read of the kernel, and leaves nothing for a full Apply to do.
+func TestOwnedPrefixesChangeIncrementally(t *testing.T) {
+	h := newWatchedHost(t)
+	h.enableIPv6()
+	h.apply()
+	h.container("resident", "10.32.1.1/12")
+
+	for _, owned := range [][]string{
+		{"10.32.0.0/16"},
+		{"10.32.0.0/17", "10.32.128.0/18", "10.32.200.0/24"}, // a block is split
+		{"10.32.0.0/16", "10.33.0.0/24"},                     // blocks are merged, and one is adjacent
+		nil,
+	} {
+		h.settle()
+		h.c.OwnedPrefixes = parsePrefixes(owned...)
+		h.in(func() {
+			if done, err := h.h.applyIncrementally(h.h.completeConfig(h.c)); !done || err != nil {
+				t.Errorf("%v: applyIncrementally = %t, %v; want an incremental update", owned, done, err)
+			}
+		})
+
+		var before, after uint32
+		h.in(func() { before, _ = nft.Generation() })
+		h.h.InvalidateCache()
+		h.apply()
+		h.in(func() { after, _ = nft.Generation() })
+		if after != before {
+			t.Errorf("%v: a full Apply changes the firewall after the incremental one", owned)
+		}
 	}
 }
 
