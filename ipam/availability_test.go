@@ -40,7 +40,7 @@ func (w *world) restock(m *member, answered bool) (granted bool) {
 			}
 			w.learnSubnets(d)
 			return w.connected(m, d) && d.proven && w.isKeeper(d, m) &&
-				w.transfer(d, m, d.led.DonateReserve(m.id, d.al, stock.Subnet), answered)
+				w.transfer(d, m, d.led.DonateReserves(m.id, d.al, []netip.Prefix{stock.Subnet}, 0), answered)
 		}
 		granted = (m.al.NeedsRefill(stock) && slices.ContainsFunc(donors, supplies)) || granted
 	}

@@ -161,10 +161,43 @@ func (r *Ring) smallestReserveBlock(subnet netip.Prefix) float64 {
 	return max(r.reserveSize(subnet)/16, 1)
 }
 
-// DonateReserve returns what this host, whose allocator is al, grants to a keeper that refills its reserve in a
-// subnet. It chooses blocks as Donate does, and only from the free space that exceeds a keeper's own minimum. In a
-// subnet with pools, it grants only from those. The caller's obligations are those of Donate.
-func (l *Ledger) DonateReserve(to HostID, al *Allocator, subnet netip.Prefix) []Grant {
+// DonateReserves returns what this host, whose allocator is al, grants to a keeper that refills its reserves in some
+// subnets. It serves them in order, until it has more than enough grants. Each grant is valid without the others. The
+// caller's obligations are those of Donate.
+func (l *Ledger) DonateReserves(to HostID, al *Allocator, subnets []netip.Prefix, enough int) (grants []Grant) {
+	var served []netip.Prefix
+	unaccepted := l.unacceptedBy(to)
+	for _, subnet := range subnets {
+		// The ledger lacks the grants of this call, so in an overlapping subnet it could choose the same blocks again.
+		if len(grants) > enough || slices.ContainsFunc(served, subnet.Overlaps) {
+			continue
+		}
+
+		// The keeper repeats a request whose reply it has missed, but will find the earlier grants in the oplog.
+		if len(unaccepted) > 0 && len(availableBlocks(unaccepted, subnet, al.separateSubnets())) > 0 {
+			continue
+		}
+		if reserve := l.donateReserve(to, al, subnet); len(reserve) > 0 {
+			grants, served = append(grants, reserve...), append(served, subnet)
+		}
+	}
+	return grants
+}
+
+// unacceptedBy returns the blocks that this host has granted to another, which may still accept them and has not.
+func (l *Ledger) unacceptedBy(to HostID) (blocks []netip.Prefix) {
+	voidUpTo := max(l.lastTakeoverVersion(l.self), l.lastTakeoverVersion(to))
+	for _, g := range l.validGrants {
+		if g.From == l.self && g.To == to && g.Version > voidUpTo && !l.hasAcceptFact[g] {
+			blocks = append(blocks, g.Prefix)
+		}
+	}
+	return blocks
+}
+
+// donateReserve is DonateReserves for one subnet. It chooses blocks as Donate does, and only from the free space that
+// exceeds a keeper's own minimum. In a subnet with pools, it grants only from those.
+func (l *Ledger) donateReserve(to HostID, al *Allocator, subnet netip.Prefix) []Grant {
 	subnet = subnet.Masked()
 	if to.IsZero() || to == l.self || !subnet.IsValid() {
 		return nil
@@ -187,7 +220,7 @@ func (l *Ledger) DonateReserve(to HostID, al *Allocator, subnet netip.Prefix) []
 	return nil
 }
 
-// reserveIn is DonateReserve for a subnet without pools, or the range of a pool.
+// reserveIn is donateReserve for a subnet without pools, or the range of a pool.
 func (l *Ledger) reserveIn(to HostID, al *Allocator, subnet netip.Prefix) []Grant {
 	ring, excluded := l.usableRing, al.separateSubnets()
 	smallest := ring.smallestReserveBlock(subnet)

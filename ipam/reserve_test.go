@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -186,7 +187,37 @@ func TestWhatAKeeperIsGranted(t *testing.T) {
 		al := NewAllocator(host(1), l.wholeRange, netip.Prefix{})
 		al.SetSpace(l.Ring(), l.Usable())
 		al.SetPools(tc.pools)
-		expect(t, name, showGrants(l.DonateReserve(hostOf(tc.to), al, pfx(tc.subnet))), tc.want)
+		expect(t, name, showGrants(l.donateReserve(hostOf(tc.to), al, pfx(tc.subnet))), tc.want)
+	}
+}
+
+// One request for several reserves never grants an address twice, whichever subnets it names.
+func TestSeveralReserves(t *testing.T) {
+	const low, high = "10.0.0.28/30 v2 A D", "10.0.0.124/30 v2 A D"
+	for name, tc := range map[string]struct {
+		script, subnets string
+		enough          int
+		want            []string
+	}{
+		"two subnets":        {"", "10.0.0.0/27 10.0.0.96/27", 8, []string{low, high}},
+		"one subnet twice":   {"", "10.0.0.0/27 10.0.0.0/27", 8, []string{low}},
+		"a wider subnet":     {"", "10.0.0.96/27 10.0.0.0/25 10.0.0.0/27", 8, []string{high, low}},
+		"another's subnet":   {"", "10.0.0.128/25 10.0.0.0/27", 8, []string{low}},
+		"no room in oplogs":  {"", "10.0.0.0/27 10.0.0.96/27", 0, []string{low}},
+		"a repeated request": {"grant 10.0.0.28/30 v2 A D", "10.0.0.0/27 10.0.0.96/27", 8, []string{high}},
+		"a used-up reserve":  {"give 10.0.0.0/30 v2 A D", "10.0.0.0/27", 8, []string{low}},
+	} {
+		l := scriptedLedger(t, "A", dividedRange+tc.script)
+		al := NewAllocator(host(1), l.wholeRange, netip.Prefix{})
+		al.SetSpace(l.Ring(), l.Usable())
+
+		var got []string
+		for _, g := range l.DonateReserves(hostOf("D"), al, prefixList(tc.subnets), tc.enough) {
+			got = append(got, showGrants([]Grant{g}))
+		}
+		if !slices.Equal(got, tc.want) {
+			t.Errorf("%s: got %q, want %q", name, got, tc.want)
+		}
 	}
 }
 

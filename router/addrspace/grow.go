@@ -91,6 +91,8 @@ type refillState struct {
 	lastInputs stockInputs // from which lowStocks was computed
 	lowStocks  []lowStock
 	backoffs   map[ipam.Preallocation]refillBackoff
+
+	prefetchFailedAt time.Time // see prefetchReserves
 }
 
 // lowStock is a stock that lacks addresses.
@@ -132,6 +134,17 @@ func (m *Manager) refillStocks(ctx context.Context, ring *ringView, state *refil
 		state.view, state.isKeeper = ring, ring.isKeeper(m.opts.ID)
 	}
 	m.updateLowStocks(state)
+
+	// After a lost reply, wait for the next round, so that its grants can arrive and are not requested twice.
+	grantsBefore := m.requests.grantCount.Load()
+	if err := m.prefetchReserves(ctx, state); err != nil {
+		m.opts.Log.Debug("cannot obtain reserves", "err", err)
+		state.prefetchFailedAt = time.Now()
+		return
+	}
+	if m.requests.grantCount.Load() != grantsBefore {
+		m.updateLowStocks(state)
+	}
 
 	// The map is rebuilt, so that a stock loses its backoff once it is no longer low.
 	backoffs := map[ipam.Preallocation]refillBackoff{}

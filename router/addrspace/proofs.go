@@ -121,8 +121,8 @@ func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver 
 }
 
 // checkGrants verifies each grant of addresses that a donor offers to this host. It returns the oplog payloads that
-// accept them, and the prefixes that they give. offer.In does not come from the donor: it is the subnet that this host
-// has requested, if any.
+// accept them, and the prefixes that they give. offer.In does not come from the donor: it has the subnets that this
+// host has requested, if any.
 func (v *ringView) checkGrants(
 	donorKey []byte,
 	offer payload.Gift,
@@ -136,14 +136,14 @@ func (v *ringView) checkGrants(
 		// verifies the signature, and that the grant is to this host.
 		acceptance := payload.EncodeCarried(donorKey, entry)
 		grant, err := payload.ParseGrant(v.State.Self, acceptance, v.meshID)
-		switch requested := offer.In; {
+		contains := func(subnet netip.Prefix) bool { return prefixes.Contains(subnet, grant.Prefix) }
+		switch {
 		case err != nil:
 			return nil, nil, err
 		case !v.Ledger.MayAccept(grant):
 			return nil, nil, fmt.Errorf("%v granted %v, which it no longer owns", entry.Author, grant.Prefix)
-		case requested.IsValid() && !prefixes.Contains(requested, grant.Prefix):
-			return nil, nil, fmt.Errorf("%v granted %v, but the request was for space in %v",
-				entry.Author, grant.Prefix, requested)
+		case len(offer.In) > 0 && !slices.ContainsFunc(offer.In, contains):
+			return nil, nil, fmt.Errorf("%v granted %v, which was not requested", entry.Author, grant.Prefix)
 		}
 		acceptances = append(acceptances, acceptance)
 		granted = append(granted, grant.Prefix)

@@ -102,7 +102,7 @@ func TestBadRepliesGainNoSpace(t *testing.T) {
 		wantEqual(t, "an empty reply", request(wholeRange), nil)
 
 		first.replies(grantOneAddress(t, first, second, "10.32.0.9").Encode(), nil)
-		wantError(t, "another subnet", request(partOfIt), "the request was for space in 10.33.0.0/16")
+		wantError(t, "another subnet", request(partOfIt), "which was not requested")
 		r := must(second.BeginReset(t.Context(), true))
 		wantEqual[error](t, "during a reset", request(wholeRange), errResetting)
 		r.Cancel()
@@ -167,9 +167,9 @@ func TestFullOplogRefusesGrants(t *testing.T) {
 		// This host owns nothing in the subnet, so a request that passes the checks writes nothing.
 		foreign, keeper := pfx("10.34.0.0/24"), peer.ID{2}
 		v.setLogLength(1, maxLogToSpread)
-		wantEqual(t, "a reserve at its limit", errorOf(sp.grantReserve(keeper, foreign)), nil)
+		wantEqual(t, "a reserve at its limit", errorOf(sp.grantReserves(keeper, foreign)), nil)
 		v.setLogLength(1, maxLogToSpread+1)
-		wantEqual(t, "a reserve past it", errorOf(sp.grantReserve(keeper, foreign)), errRingLogFull)
+		wantEqual(t, "a reserve past it", errorOf(sp.grantReserves(keeper, foreign)), errRingLogFull)
 		got, asked, err := sp.requestFromSuppliers(t.Context(), ipam.Preallocation{Subnet: foreign, Purpose: ipam.ForReserve})
 		wantPlain(t, "its own reserve", []any{got, asked, err}, plain([]any{false, true, errRingLogFull}))
 		v.setLogLength(1, maxLogToGrant)

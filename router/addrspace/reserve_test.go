@@ -116,7 +116,7 @@ func TestOnlyKeepersHoldReserves(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.until("the new owner is a keeper", func() bool { return f.first.cachedRing.Load().isKeeper(hosts[4].opts.ID) })
-		if _, err := f.first.grantReserve(hosts[5].opts.ID, wholeRange); !errors.Is(err, errNotKeeper) {
+		if _, err := f.first.grantReserves(hosts[5].opts.ID, wholeRange); !errors.Is(err, errNotKeeper) {
 			t.Errorf("a fourth host requests a reserve: %v", err)
 		}
 	})

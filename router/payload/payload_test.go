@@ -272,6 +272,24 @@ func FuzzParsePrefix(f *testing.F) {
 	})
 }
 
+func FuzzParsePrefixes(f *testing.F) {
+	const limit = 2
+	fuzzer := testenv.FuzzWire(f)
+	for count := range limit + 2 {
+		fuzzer.Add(bytes.Repeat(EncodePrefix(netip.MustParsePrefix("10.32.0.0/12")), count))
+	}
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
+		ps, err := ParsePrefixes(b, limit)
+		var again []byte
+		for _, p := range ps {
+			again = append(again, EncodePrefix(p)...)
+		}
+		if err == nil && (len(ps) == 0 || len(ps) > limit || !bytes.Equal(again, b)) {
+			t.Errorf("%x is parsed as %v", b, ps)
+		}
+	})
+}
+
 func FuzzParseFact(f *testing.F) {
 	meshSecret := secret.New()
 	a := oplogtest.New(f, meshSecret)
