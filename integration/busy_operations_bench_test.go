@@ -72,6 +72,14 @@ var busyOperations = []busyOperation{
 		prepare:       restartOnNetworks,
 	},
 	{
+		// The tenfold size is that of a reverse proxy with a network for each project.
+		name:    "proxy",
+		rows:    []string{"`docker restart`, on %d networks", "The same, dockerd"},
+		usual:   3,
+		rounds:  5,
+		prepare: restartOnNetworks,
+	},
+	{
 		name:    "memory",
 		rows:    []string{"Router restart, %d clients of %[1]d servers (peak MiB)"},
 		usual:   20,
