@@ -4,22 +4,31 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/client"
 )
 
-// NameAndLabels returns the name and labels of a container, given its full ID. Unlike Inspect, it does not block while
-// the container starts. Errors: ErrNotFound, ErrUnavailable.
-func (c *Client) NameAndLabels(ctx context.Context, id string) (name string, labels map[string]string, err error) {
+// Listing is what Docker tells about a container even while that is starting.
+type Listing struct {
+	Name          string
+	Labels        map[string]string
+	SharesNetwork bool // it runs in the network namespace of another container
+}
+
+// Listing describes a container, given its full ID. Unlike Inspect, it does not block while the container starts.
+// Errors: ErrNotFound, ErrUnavailable.
+func (c *Client) Listing(ctx context.Context, id string) (Listing, error) {
 	filters := make(client.Filters).Add("id", id)
 	listed, err := c.listContainers(ctx, client.ContainerListOptions{All: true, Filters: filters})
 	if err != nil {
-		return "", nil, err
+		return Listing{}, err
 	}
 
 	for _, s := range listed {
 		if s.ID == id {
-			return listedContainer(s).Name, s.Labels, nil
+			sharesNetwork := container.NetworkMode(s.HostConfig.NetworkMode).IsContainer()
+			return Listing{Name: listedContainer(s).Name, Labels: s.Labels, SharesNetwork: sharesNetwork}, nil
 		}
 	}
-	return "", nil, fmt.Errorf("list container %.12s: %w", id, ErrNotFound)
+	return Listing{}, fmt.Errorf("list container %.12s: %w", id, ErrNotFound)
 }

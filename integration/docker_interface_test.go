@@ -42,6 +42,18 @@ func TestInterface(t *testing.T) {
 		}
 	})
 
+	// The sidecar's process is the newest in the namespace, but the address is for the namespace's owner.
+	t.Run("it is connected just after its sidecar has started", func(t *testing.T) {
+		docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "owner", "busybox", "sleep", "1d")
+		docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "sidecar", "--network", "container:owner",
+			"busybox", "sleep", "1d")
+		docker(t, h, "network", "connect", "weft", "owner")
+		docker(t, h, "rm", "-f", "sidecar")
+
+		says(t, h, time.Minute, []string{"dns-lookup", "owner"}, "10.")
+		(&container{host: h, name: "owner"}).fetches(t, web)
+	})
+
 	t.Run("its first network is disconnected", func(t *testing.T) {
 		c, _ := serveOn(t, h, "small", "both")
 		docker(t, h, "network", "connect", "weft", "both")

@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -101,7 +100,7 @@ func (ex Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Co
 	// Without an inspection, take the PID from the stored namespace path.
 	pid := self.PID
 	if pid == 0 {
-		pid, _ = strconv.Atoi(strings.TrimSuffix(strings.TrimPrefix(a.NetNS, "/proc/"), "/ns/net"))
+		pid = pidOfNetNS(a.NetNS)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
