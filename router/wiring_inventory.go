@@ -8,7 +8,13 @@ import (
 
 	"weft/api/report"
 	"weft/internal/prefixes"
+	"weft/router/inventory"
 )
+
+// whois serves doctor, whose routes only the socket has.
+func (w *wiring) whois(ctx context.Context, addr netip.Addr) (report.Whois, error) {
+	return w.inventory.Whois(ctx, inventory.AllHosts, addr)
+}
 
 // inventorySources implements [inventory.Sources].
 type inventorySources struct{ *reporter }

@@ -12,7 +12,7 @@ import (
 
 // Workload is a row of `weft containers`: a container, pod or network namespace.
 type Workload struct {
-	Name   string `json:"Name"` // the runtime's name for it if that is known, or else its canonical DNS name, or else ID
+	Name   string `json:"Name"` // the runtime's name for it if known, or else its canonical DNS name, or else ID
 	ID     string `json:"ID"`   // as in Container
 	Host   string `json:"Host"` // as in Host.Name
 	HostID string `json:"HostID"`

@@ -12,7 +12,7 @@ import (
 // Denied lists the connections that hosts have denied in the last 10 minutes.
 type Denied struct {
 	Connections []Denial `json:"Connections"` // the most recent first
-	// Incomplete means that a host's kernel has no room for further connections, which it denies without recording them.
+	// Incomplete means that a host's kernel is full, and denies further connections without recording them.
 	Incomplete bool    `json:"Incomplete"`
 	Audits     []Audit `json:"Audits,omitempty"` // of the containers that have the label weft.audit
 	Gaps       Gaps    `json:"Gaps,omitempty"`

@@ -58,7 +58,8 @@ func (gaps Gaps) Footer() string {
 
 // Union returns the gaps of two queries. A host that is in both keeps its first reason.
 func (gaps Gaps) Union(others Gaps) Gaps {
-	return slices.Concat(gaps, slices.DeleteFunc(slices.Clone(others), func(gap Gap) bool { return gaps.has(gap.HostID) }))
+	isKnown := func(gap Gap) bool { return gaps.has(gap.HostID) }
+	return slices.Concat(gaps, slices.DeleteFunc(slices.Clone(others), isKnown))
 }
 
 func (gaps Gaps) has(hostID string) bool {

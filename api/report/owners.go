@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"weft/internal/stringers"
 )
 
 // Whois is the result of `weft whois`. An address can have several owners: each host has its own virtual IPs, and all
@@ -13,6 +15,22 @@ type Whois struct {
 	Address netip.Addr     `json:"Address"`
 	Owners  []AddressOwner `json:"Owners"`
 	Gaps    Gaps           `json:"Gaps,omitempty"`
+}
+
+// Holder returns the owner that has the address on one host's interface or tunnel, if there is exactly one.
+func (w Whois) Holder() (holder AddressOwner, found bool) {
+	holders := slices.DeleteFunc(slices.Clone(w.Owners), func(o AddressOwner) bool {
+		return o.Kind == OwnerName || o.Kind == OwnerVirtualIP
+	})
+	if len(holders) != 1 {
+		return holder, false
+	}
+	return holders[0], true
+}
+
+// String names the owners in a sentence.
+func (w Whois) String() string {
+	return w.Address.String() + " belongs to " + abridgedList(stringers.Strings(w.Owners))
 }
 
 // AddressOwner is what has an address.
@@ -83,7 +101,7 @@ func KnownOwners(r Report, addr netip.Addr) (owners []AddressOwner) {
 	networks := r.networkIndex()
 	add := func(o AddressOwner, host string, subnet netip.Prefix) {
 		o.HostID, o.Subnet, o.Network = host, subnet, cmp.Or(networks.Name(subnet), stringIfValid(subnet))
-		isSame := func(other AddressOwner) bool { return other.HostID == host && other.Kind == o.Kind && other.ID == o.ID }
+		isSame := func(seen AddressOwner) bool { return seen.HostID == host && seen.Kind == o.Kind && seen.ID == o.ID }
 		if !slices.ContainsFunc(owners, isSame) {
 			owners = append(owners, o)
 		}
@@ -116,14 +134,17 @@ func KnownOwners(r Report, addr netip.Addr) (owners []AddressOwner) {
 
 // String describes the owner in a sentence, as in "container db on host2 (shop, stopped)".
 func (o AddressOwner) String() string {
-	details := ""
-	if known := strings.Trim(o.Network+", "+o.State, ", "); known != "" {
-		details = " (" + known + ")"
+	details := o.Network + ", " + o.State
+	if o.Kind == OwnerPublished {
+		details = o.Network + ", " + o.Name
+	}
+	if details = strings.Trim(details, ", "); details != "" {
+		details = " (" + details + ")"
 	}
 
 	switch o.Kind {
 	case OwnerPublished:
-		return strings.TrimSuffix("the published ports of "+o.Host+details+": "+o.Name, ": ")
+		return "the published ports of " + o.Host + details
 	case OwnerHost:
 		return "the host " + o.Host + details
 	case OwnerUnknown:

@@ -64,7 +64,8 @@ func (s *Service) listDenied(ctx context.Context, scope Scope) (_ report.Denied,
 			case row.Problem != "" && a.Self:
 				err = errors.New(row.Problem)
 			case row.Problem != "":
-				all.Gaps = all.Gaps.Union(report.Gaps{{HostID: a.HostID.String(), Host: a.Host, Reason: report.GapNoAnswer}})
+				gap := report.Gap{HostID: a.HostID.String(), Host: a.Host, Reason: report.GapNoAnswer}
+				all.Gaps = all.Gaps.Union(report.Gaps{gap})
 			case row.Audit != nil:
 				audit := *row.Audit
 				audit.Host, audit.HostID, audit.Label = a.Host, a.HostID.String(), strings.Join(row.Label, ",")

@@ -318,7 +318,7 @@ func TestWhois(t *testing.T) {
 		"[fd01::a28:201]":         "container shop-db-1 on host2 (shop, healthy)",
 		"10.41.2.1:80":            "container blog-db-1 on host2 (blog, stopped)",
 		"10.41.2.4":               "container loop on host2 (blog, restarting)",
-		"10.40.1.2":               "the published ports of host1 (shop): 8080->web:80",
+		"10.40.1.2":               "the published ports of host1 (shop, 8080->web:80)",
 		"10.40.2.5":               "client laptop on host2 (shop)",
 		"10.40.2.6":               "import pg on host2 (shop)",
 		"10.40.2.7":               "the host host2 (shop)",
@@ -326,7 +326,7 @@ func TestWhois(t *testing.T) {
 		"192.0.2.2":               "the host host2",
 		"198.51.100.7":            "name printer on host2",
 		"250.40.0.1":              "virtual-ip web on host1 (shop); virtual-ip db on host2 (shop)",
-		"192.175.48.200":          "the published ports of host1: 8080->web:80, 8081->web:80; the published ports of host3",
+		"192.175.48.200":          "the published ports of host1 (8080->web:80, 8081->web:80); the published ports of host3",
 
 		"10.40.3.1": "container old on host3 (shop, healthy)",
 		"10.40.3.2": "the published ports of host3 (shop)",

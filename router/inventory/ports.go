@@ -11,7 +11,8 @@ import (
 // getPorts handles GET /ports.
 func (s *Service) getPorts(ctx context.Context, q *api.Request) (any, error) {
 	ports := s.listPorts(ctx, ScopeOf(q), s.sources.Listing())
-	ports.Ports = slices.DeleteFunc(ports.Ports, func(p report.ForwardedPort) bool { return !p.Matches(q.Query("filter")) })
+	word := q.Query("filter")
+	ports.Ports = slices.DeleteFunc(ports.Ports, func(p report.ForwardedPort) bool { return !p.Matches(word) })
 	if q.WantsJSON() {
 		return ports, nil
 	}

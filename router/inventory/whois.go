@@ -62,7 +62,8 @@ func (s *Service) Whois(ctx context.Context, scope Scope, addr netip.Addr) (repo
 	}
 
 	if len(whois.Owners) == 0 {
-		err := api.NotFound("weft does not remember who had an address before", "nothing on the mesh has the address %v", addr)
+		err := api.NotFound("`weft events` may show a container that had it before",
+			"nothing on the mesh has the address %v", addr)
 		if len(gaps) > 0 {
 			err.Msg += "; " + gaps.Line()
 		}

@@ -138,7 +138,7 @@ func (a *audit) caveats(names directory.Directory, self string) (out []string) {
 		addCaveat("several containers have had this name, so split the label unless they are replicas", allConnections)
 	}
 	addCaveat("left out of the label, for lack of a name or a port", withoutRule)
-	addCaveat("replicas on other hosts have their own clients, so add the rules that are suggested for them", remoteReplicas)
+	addCaveat("replicas on other hosts have their own clients, so add the rules suggested for them", remoteReplicas)
 	addCaveat("not running, and admitted again only under the same name", notRunning)
 	addCaveat("admitted through any port that any host publishes, now or later", publishedRules)
 	if len(namesakes) > 0 {

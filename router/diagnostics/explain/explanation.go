@@ -32,7 +32,7 @@ func fails(text, try string) doctor.Result { return doctor.Result{Text: text, Tr
 
 // uncheckable is the outcome for a connection whose fate weft cannot know.
 func uncheckable(reason string) doctor.Result {
-	return fails("cannot be checked: "+reason, "try the connection, then run `weft denied` on the hosts of both ends")
+	return fails("cannot be checked: "+reason, "try the connection, then run `weft denied`")
 }
 
 var ownNode = allowed("is allowed: weft does not filter traffic between a workload and its own node")
