@@ -9,7 +9,7 @@ import (
 
 // The reasons of a Gap.
 const (
-	GapOff       = "off"           // the host has stopped or is unreachable, so it was not asked
+	GapOff       = "off"           // the host or its router is down or unreachable, so it was not asked
 	GapOlder     = "older-release" // its release does not know the query
 	GapNoAnswer  = "no-answer"     // its answer was late, an error or malformed
 	GapTruncated = "truncated"     // it has answered, but had more rows than an answer can hold

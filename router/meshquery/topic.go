@@ -172,7 +172,7 @@ func (t *Topic[Args, Row]) askOthers(
 func (t *Topic[Args, Row]) askHost(ctx context.Context, h mesh.Host, args Args) (rows []Row, gapReason string) {
 	transport := t.service.transport
 	mayRun := h.Liveness == mesh.Alive || h.Liveness == mesh.Unseen
-	if !mayRun || transport.IsUnresponsive(h.ID) {
+	if !mayRun || h.RouterDown || transport.IsUnresponsive(h.ID) {
 		return nil, report.GapOff
 	}
 

@@ -96,7 +96,8 @@ func texts(answers []Answer[testRow]) (out []string) {
 
 func TestAskNamesEachGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := simulate(10)
+		m := simulate(11)
+		m.state.Gossip.Hosts[10].RouterDown = true
 		m.state.Gossip.Hosts[2].Liveness = mesh.Stopped
 		m.silent = idOf(3)
 		m.replies[idOf(4)] = func(context.Context) ([]byte, error) {
@@ -117,7 +118,7 @@ func TestAskNamesEachGap(t *testing.T) {
 		if got := texts(answers); !slices.Equal(got, want) {
 			t.Errorf("answers = %q, want %q", got, want)
 		}
-		line := "incomplete for host2, host3 (off); host4, host5 (older release); host6, host7, host8 (no answer); " +
+		line := "incomplete for host10, host2, host3 (off); host4, host5 (older release); host6, host7, host8 (no answer); " +
 			"host9 (truncated)"
 		if gaps.Line() != line {
 			t.Errorf("line = %q, want %q", gaps.Line(), line)
