@@ -2,19 +2,19 @@ package plugin
 
 import (
 	"bytes"
-	"encoding/json"
-	"fmt"
 	"io"
 	"net"
+	"strconv"
 	"sync/atomic"
 )
 
 // Whenever a container joins a network, Docker calls EndpointOperInfo for each of its endpoints. A container that
-// starts on 30 networks causes 900 such calls, of which one needs any work. The HTTP server's goroutines and contexts
-// cost several times as much as the socket I/O, so the connection itself answers the others.
+// starts on 30 networks causes 900 such calls, and at most one of them needs work. The connection itself answers the
+// others, which saves the HTTP server's parsing, goroutines and contexts.
 const (
 	infoRequestLine = "POST /NetworkDriver.EndpointOperInfo HTTP/1.1\r\n"
-	emptyInfoReply  = "HTTP/1.1 200 OK\r\nContent-Type: " + mediaType + "\r\nContent-Length: 12\r\n\r\n" + `{"Value":{}}`
+	emptyInfoReply  = "HTTP/1.1 200 OK\r\nContent-Type: " + mediaType + "\r\nContent-Length: 12\r\n\r\n" +
+		`{"Value":{}}`
 )
 
 // shortcutListener turns its UNIX connections into shortcutConns.
@@ -65,11 +65,11 @@ func parseInfoRequest(data []byte) (endpoint string, ok bool) {
 		return "", false
 	}
 
-	var req endpointRequest
+	// Decoding the JSON would double the cost. Docker writes it without spaces, and its IDs need no escapes.
 	_, body, _ := bytes.Cut(data, []byte("\r\n\r\n"))
-	isComplete := bytes.Contains(data, fmt.Appendf(nil, "\r\nContent-Length: %d\r\n", len(body)))
-	if !isComplete || json.Unmarshal(body, &req) != nil {
-		return "", false
-	}
-	return req.EndpointID, true
+	_, value, _ := bytes.Cut(body, []byte(`"EndpointID":"`))
+	id, _, hasID := bytes.Cut(value, []byte(`"`))
+
+	isComplete := bytes.Contains(data, []byte("\r\nContent-Length: "+strconv.Itoa(len(body))+"\r\n"))
+	return string(id), hasID && isComplete
 }
