@@ -23,7 +23,7 @@ var invariants = map[int]invariant{
 	},
 	2: { // only the owner grants, and no host grants or votes while its state may be stale
 		rows: []string{"ring/donor-is-owner", "space/stale-grant", "space/stale-vote", "space/stale-takeover",
-			"ring/owner-prevails"},
+			"ring/owner-prevails", "ring/batch-is-disjoint"},
 		noRow: "The allocation lock is not one check: every function that grants or allocates takes it.",
 	},
 	3: { // signed entries

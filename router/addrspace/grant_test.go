@@ -87,7 +87,8 @@ func TestUnrequestedGrantIsRejected(t *testing.T) {
 		first, second := newPair(t)
 		g := grantOneAddress(t, first, second, "10.32.0.77")
 		g.In = []netip.Prefix{pfx("10.33.0.0/16"), pfx("10.34.0.0/16")}
-		if err := second.acceptAndReconcile(t.Context(), first.opts.ID, g, peer.ID{}); err == nil || !strings.Contains(err.Error(), "which was not requested") {
+		err := second.acceptAndReconcile(t.Context(), first.opts.ID, g, peer.ID{})
+		if err == nil || !strings.Contains(err.Error(), "which was not requested") {
 			t.Errorf("an unrequested grant: %v", err)
 		}
 

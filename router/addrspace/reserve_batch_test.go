@@ -105,7 +105,8 @@ func checkReserves(t *testing.T, donor, keeper *member, subnets []netip.Prefix) 
 	for _, subnet := range subnets {
 		kept, left := prefixes.CountIn(subnet, keeper.owned()...), prefixes.CountIn(subnet, donor.owned()...)
 		if kept != addrs || kept+left != prefixes.Size(subnet) {
-			t.Errorf("in %v, the keeper has %d addresses and the donor %d; want %d and the rest", subnet, kept, left, addrs)
+			t.Errorf("in %v, the keeper has %d addresses and the donor %d; want %d and the rest",
+				subnet, kept, left, addrs)
 		}
 	}
 
