@@ -63,7 +63,7 @@ func TestInterface(t *testing.T) {
 	})
 
 	t.Run("stopped containers leave no interface", func(t *testing.T) {
-		docker(t, h, "stop", "web", "peer", "both")
+		docker(t, h, "stop", "web", "peer", "both", "owner")
 		eventually(t, 10*time.Second, "the veth pairs are gone", func() error {
 			if out, _, err := h.Run("ip", "-o", "link"); err != nil || strings.Contains(out, " vw") {
 				return fmt.Errorf("%w: %s", err, out)
