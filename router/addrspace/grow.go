@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/prefixes"
 	"weft/internal/wait"
 	"weft/ipam"
 	"weft/peer"
@@ -103,15 +104,33 @@ type lowStock struct {
 
 // stockInputs is what the level of a host's stocks depends on. An idle host only compares it.
 type stockInputs struct {
-	ledger    *ipam.Ledger
-	stocks    []ipam.Preallocation
-	inUse     []netip.Prefix
-	addrCount int // addresses that are allocated or on hold
+	ledger *ipam.Ledger
+	stocks []ipam.Preallocation
+	// used has the subnets in use, and each address that is allocated or on hold.
+	used []netip.Prefix
 }
 
-func (in stockInputs) equal(o stockInputs) bool {
-	return in.ledger == o.ledger && in.addrCount == o.addrCount &&
-		slices.Equal(in.stocks, o.stocks) && slices.Equal(in.inUse, o.inUse)
+// inOnlyOne returns the elements that only one of two lists has.
+func inOnlyOne[T comparable](a, b []T) (out []T) {
+	if slices.Equal(a, b) {
+		return nil
+	}
+
+	const inA, inB = 1, 2
+	found := make(map[T]int, len(a))
+	for _, x := range a {
+		found[x] |= inA
+	}
+	for _, x := range b {
+		found[x] |= inB
+	}
+
+	for x, where := range found {
+		if where != inA|inB {
+			out = append(out, x)
+		}
+	}
+	return out
 }
 
 // refillBackoff is the backoff of a stock whose last request brought nothing.
@@ -182,22 +201,28 @@ func (m *Manager) updateLowStocks(state *refillState) {
 		return
 	}
 
-	// Measuring the stocks scans the ring, so skip it while the ledger, the stocks, the subnets in use and the number
-	// of taken addresses stay the same.
-	inputs := stockInputs{
-		ledger:    ring.Ledger,
-		stocks:    m.alloc.Preallocations(state.isKeeper, networks),
-		inUse:     m.alloc.InUse(),
-		addrCount: len(m.alloc.All()) + len(m.alloc.Held()), // allocated, or released but not free yet
+	inputs := stockInputs{ring.Ledger, m.alloc.Preallocations(state.isKeeper, networks), m.alloc.InUse()}
+	for _, a := range m.alloc.All() {
+		inputs.used = append(inputs.used, prefixes.Host(a.Addr.Addr()))
 	}
-	if inputs.equal(state.lastInputs) {
-		return
+	for _, a := range m.alloc.Held() {
+		inputs.used = append(inputs.used, prefixes.Host(a))
 	}
 
+	last, wereLow := state.lastInputs, state.lowStocks
+	changed, newStocks := inOnlyOne(last.used, inputs.used), inOnlyOne(last.stocks, inputs.stocks)
 	state.lastInputs, state.lowStocks = inputs, nil
+
+	// Measuring a stock scans the ring. While that stays the same, only a new stock is measured, or one in whose subnet
+	// something has come into use or gone out of it.
 	for _, s := range inputs.stocks {
-		if m.alloc.NeedsRefill(s) {
-			state.lowStocks = append(state.lowStocks, lowStock{s, m.alloc.Suppliers(s)})
+		isInside := func(p netip.Prefix) bool { return prefixes.Contains(s.Subnet, p) }
+		if last.ledger != inputs.ledger || slices.Contains(newStocks, s) || slices.ContainsFunc(changed, isInside) {
+			if m.alloc.NeedsRefill(s) {
+				state.lowStocks = append(state.lowStocks, lowStock{s, m.alloc.Suppliers(s)})
+			}
+		} else if i := slices.IndexFunc(wereLow, func(l lowStock) bool { return l.Preallocation == s }); i >= 0 {
+			state.lowStocks = append(state.lowStocks, wereLow[i])
 		}
 	}
 }
