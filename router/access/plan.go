@@ -198,7 +198,7 @@ func (t *Target) compilePermits(to netip.Addr, last *compiledRules) *compiledRul
 func makePlan(observed Observed, sources sourceResolver, local []attach.Workload) *plan {
 	p := &plan{
 		sourceResolver: sources,
-		targets:        map[netip.Addr]*Target{},
+		targets:        make(map[netip.Addr]*Target, len(local)),
 		consultedNames: map[string]bool{},
 		compiled:       map[netip.Addr]*compiledRules{},
 		remarks:        &lazyRemarks{local: local, domain: observed.Domain},

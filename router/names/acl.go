@@ -39,7 +39,7 @@ func (a *acl) setMesh(ps []netip.Prefix) {
 
 // setContainers records the addresses and subnets of each local container.
 func (a *acl) setContainers(containers [][]netip.Prefix) {
-	m := map[netip.Addr][]netip.Prefix{}
+	m := make(map[netip.Addr][]netip.Prefix, len(containers))
 	for _, addrs := range containers {
 		for _, p := range addrs {
 			m[p.Addr()] = addrs

@@ -28,7 +28,7 @@ type Grace struct {
 // Advance returns the state that follows g, given the current workloads and held addresses, and the addresses whose
 // grace period is over.
 func (g Grace) Advance(now time.Time, local []attach.Workload, held []netip.Addr) (Grace, map[netip.Addr]bool) {
-	next := Grace{started: map[netip.Addr]time.Time{}, ends: map[netip.Addr]time.Time{}}
+	next := Grace{started: make(map[netip.Addr]time.Time, len(local)), ends: map[netip.Addr]time.Time{}}
 	start := now
 	if g.started == nil {
 		start = now.Add(-longRun)

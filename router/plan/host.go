@@ -42,6 +42,7 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 
 	// Add the local containers. A subnet outside the mesh's range gets a route only if one of them uses it. Otherwise,
 	// another host could divert this host's traffic by announcing a subnet.
+	config.Containers = slices.Grow(config.Containers, len(in.Local))
 	for _, local := range in.Local {
 		for _, addr := range local.Addrs {
 			if !prefixes.Contains(in.Range, addr) {

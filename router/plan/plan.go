@@ -194,7 +194,7 @@ func Make(in Inputs, meshPlan Mesh) Plan {
 	plan.Host.IPv6, plan.IPv6Hosts = in.IPv6.Range, ipv6.AddToPeers(plan.Peers, in.IPv6, in.Self, in.Hosts, in.Local)
 
 	// Routes come last: the steps above take a peer's allowed IPs for addresses that the peer owns.
-	var addrs []netip.Prefix
+	addrs := make([]netip.Prefix, 0, len(in.Local))
 	for _, l := range in.Local {
 		addrs = append(addrs, l.Addrs...)
 	}
