@@ -36,7 +36,7 @@ func (r *reconciler) pauseAfter(ctx context.Context, took time.Duration) {
 func (r *reconciler) pauseUnless(ctx context.Context, d time.Duration, isUrgent func() bool) {
 	// Pause consumes the triggers that arrive while it waits, so one is put back.
 	if overload.Pause(ctx, d, r.triggered, isUrgent) {
-		r.trigger()
+		wait.Signal(r.triggered)
 	}
 }
 

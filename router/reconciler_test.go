@@ -24,14 +24,14 @@ func TestObserveLocal(t *testing.T) {
 	}
 
 	appendEntry(oplog.KindClaim, payload.EncodeClaim(payload.Set, pfx("172.30.5.2/24")), nil)
-	claimed := r.reconciler.computeLocalView()
+	claimed := r.reconciler.computeLocalView(false)
 	if len(claimed.Folded.Claims) != 1 {
 		t.Errorf("the view has the claims %v, want the new one", claimed.Folded.Claims)
 	}
 
 	body, err := payload.EncodeDualStack(payload.Set, payload.DualStack{Prefix: pfx("10.32.1.0/24")})
 	appendEntry(oplog.KindIPv6, body, err)
-	if r.reconciler.computeLocalView().State != claimed.State {
+	if r.reconciler.computeLocalView(false).State != claimed.State {
 		t.Error("computeLocalView has read the mesh again, although no address has a new owner")
 	}
 	if r.reconciler.computeView().State != r.mesh.State() {

@@ -87,7 +87,7 @@ func newTable() *table {
 // the container has restarted, so its memberships are reset.
 func (t *table) setLocal(local []host.Container, index func(link string) (int, bool)) {
 	previous := t.containers
-	t.containers, t.byAddr = map[string]*container{}, map[netip.Addr]*container{}
+	t.containers, t.byAddr = make(map[string]*container, len(local)), make(map[netip.Addr]*container, len(local))
 	for _, workload := range local {
 		i, ok := index(workload.Veth)
 		// The next reconciliation creates an interface that is missing.

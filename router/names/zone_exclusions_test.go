@@ -113,7 +113,7 @@ func TestSubnetInsideRefusedOneTriggersReconciliation(t *testing.T) {
 		z := newTestZone("weft.local.", gateway, true)
 		z.refusedSubnets = func(peer.ID) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix("10.32.4.0/22")} }
 		z.sync(stateIs(&mesh.State{Hosts: after.Hosts, Logs: map[peer.ID][]oplog.Entry{id: after.Logs[id][:1]}}), shown)
-		if got := z.sync(stateIs(after), shown); got != want {
+		if got := z.sync(stateIs(after), shown) != 0; got != want {
 			t.Errorf("%s: reconciles: %t", subnet, got)
 		}
 	}

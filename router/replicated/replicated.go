@@ -44,8 +44,14 @@ func (k Kind[T]) Drafts(published, desired map[T]bool) ([]oplog.Draft, error) {
 	var errs []error
 	// appendMissing adds an entry for each value of from that is not in except.
 	appendMissing := func(op payload.Op, from, except map[T]bool) {
-		missing := slices.DeleteFunc(slices.Collect(maps.Keys(from)), func(v T) bool { return except[v] })
+		var missing []T
+		for v := range from {
+			if !except[v] {
+				missing = append(missing, v)
+			}
+		}
 		slices.SortFunc(missing, k.Compare)
+
 		for _, v := range missing {
 			b, err := k.Encode(op, v)
 			if err != nil {
@@ -75,7 +81,7 @@ type Registry struct {
 
 // anySet is a Set of any value type.
 type anySet interface {
-	publish(Log) error
+	publish(log Log, unchanged []oplog.Kind) error
 	snapshotDrafts() []oplog.Draft
 	desiredCount() int
 	checkEntry(oplog.Kind, []byte) error
@@ -89,15 +95,15 @@ func Register[T comparable](r *Registry, kind Kind[T], desired func() []T) *Set[
 	return s
 }
 
-// Publish brings this host's oplog up to date, in the order of registration. An error in one kind does not
-// stop the others, and the next call retries.
-func (r *Registry) Publish(log Log) error {
+// Publish brings this host's oplog up to date, in the order of registration. It skips the kinds whose values the
+// caller knows to be unchanged. An error in one kind does not stop the others, and the next call retries.
+func (r *Registry) Publish(log Log, unchanged ...oplog.Kind) error {
 	r.publishMu.Lock()
 	defer r.publishMu.Unlock()
 
 	var errs []error
 	for _, s := range r.sets {
-		errs = append(errs, s.publish(log))
+		errs = append(errs, s.publish(log, unchanged))
 	}
 	return errors.Join(errs...)
 }
@@ -207,9 +213,14 @@ func (s *Set[T]) readLocked(id peer.ID, log []oplog.Entry) *hostValues[T] {
 }
 
 // publish appends the entries that turn this host's published values into the desired ones.
-func (s *Set[T]) publish(log Log) error {
-	desired := map[T]bool{}
-	for _, v := range s.desiredValues() {
+func (s *Set[T]) publish(log Log, unchanged []oplog.Kind) error {
+	if slices.Contains(unchanged, s.kind.ID) {
+		return nil
+	}
+
+	values := s.desiredValues()
+	desired := make(map[T]bool, len(values))
+	for _, v := range values {
 		desired[v] = true
 	}
 	s.lastDesired.Store(&desired)

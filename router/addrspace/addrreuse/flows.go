@@ -102,7 +102,8 @@ func (r *Registry) BeforeFirewall() {
 }
 
 // AfterFirewall has Run end the remaining flows, now that the rules for their former holders cannot admit them again.
-func (r *Registry) AfterFirewall() {
+// Unless mayHaveFlows is set, the addresses stay queued until a later call, or until one of them is reused.
+func (r *Registry) AfterFirewall(mayHaveFlows bool) {
 	queue := &r.flows
 	queue.mu.Lock()
 	defer queue.mu.Unlock()
@@ -115,7 +116,7 @@ func (r *Registry) AfterFirewall() {
 	}
 	queue.remoteReleased = nil
 
-	if !queue.due.isEmpty() {
+	if mayHaveFlows && !queue.due.isEmpty() {
 		wait.Signal(queue.wake)
 	}
 }

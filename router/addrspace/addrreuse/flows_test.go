@@ -34,7 +34,7 @@ func TestRunEndsReleasedFlows(t *testing.T) {
 			w.local = local
 			w.r.Update(w.in)
 			w.r.BeforeFirewall()
-			w.r.AfterFirewall()
+			w.r.AfterFirewall(true)
 			synctest.Wait()
 			if len(kernel.attempts) != 1 {
 				t.Fatalf("%d attempts to end flows, want 1", len(kernel.attempts))
@@ -52,4 +52,21 @@ func TestRunEndsReleasedFlows(t *testing.T) {
 			t.Errorf("the failure is logged %d times, want once", n)
 		}
 	})
+}
+
+func TestUntrackedAddressWaitsOnlyUntilItIsReused(t *testing.T) {
+	w := newWorld(t)
+	w.local = []payload.Holder{holder("0.1", "a", ""), holder("0.2", "b", "")}
+	w.pass("at startup", endedFlows{})
+	<-w.r.flows.wake
+
+	w.local = w.local[:1]
+	w.update()
+	w.r.AfterFirewall(false)
+	if len(w.r.flows.wake) > 0 {
+		t.Error("the conntrack table is listed for an untracked address")
+	}
+
+	w.local = append(w.local, holder("0.2", "c", ""))
+	w.pass("at the reuse", endedFlows{beforeFirewall: "0.2"})
 }

@@ -110,7 +110,7 @@ func (w *world) pass(when string, flows endedFlows) {
 	w.update()
 	w.r.BeforeFirewall()
 	w.ended = append(w.ended, "|")
-	w.r.AfterFirewall()
+	w.r.AfterFirewall(true)
 	w.r.endFlows()
 
 	got := strings.Join(w.ended, " ")
