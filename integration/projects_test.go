@@ -115,7 +115,9 @@ type projectLab struct {
 }
 
 func newProjectLab(t *testing.T, seed uint64) *projectLab {
-	l := &projectLab{t: t, random: rand.New(rand.NewPCG(seed, 0)), lab: newLab(t), subnets: map[string]netip.Prefix{}}
+	// A router panics if a partial reconciliation differs from a full one.
+	lab := newLab(t, "WEFTTEST_VERIFY=1")
+	l := &projectLab{t: t, random: rand.New(rand.NewPCG(seed, 0)), lab: lab, subnets: map[string]netip.Prefix{}}
 	l.allow = map[string]string{}
 	l.hosts = catalogHostsWith(t, l.lab, []string{"--ipalloc-range", smallRange}, "host1", "host2", "host3")
 	l.gateway, l.file = l.hosts[1], filepath.Join(l.lab.Dir(), "compose.yaml")

@@ -17,6 +17,7 @@
 //	WEFT_DOCKER=SUITE     runs integration tests on the Docker of Debian's bookworm, trixie or forky
 //	WEFT_DOCKER=debian    runs them on the Docker of this machine's release of Debian, as `make test` does
 //	WEFT_FAST_PATH=false  disables the fast path in integration tests
+//	WEFTTEST_VERIFY=1     makes a router panic if a partial reconciliation differs from a full one
 //	CI=true               fails a test that lacks a prerequisite, instead of skipping it
 package testenv
 

@@ -34,7 +34,7 @@ func (p *place) Command(ctx context.Context, name string, args ...string) *Cmd {
 	cmd := exec.CommandContext(ctx, lookPath(name, p.tools...), args...)
 	cmd.Args[0] = name
 	cmd.Dir = "/"
-	cmd.Env = environ(p.lab.record.ID+"/"+p.part+"/run", p.tools...)
+	cmd.Env = append(environ(p.lab.record.ID+"/"+p.part+"/run", p.tools...), p.lab.o.Env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
 	// A child in the background may hold the output open.

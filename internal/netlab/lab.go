@@ -26,6 +26,7 @@ type Options struct {
 	Name   string       // for messages and the record; it may be anything. "": the program's name
 	Dir    string       // parent of the lab's own directory, on a disk when Docker is used. "": the temporary directory
 	Anchor []string     // command that Keep leaves in each namespace; it must do nothing for ever. nil: sleep infinity
+	Env    []string     // further variables for the commands on its hosts, as NAME=VALUE
 	Log    *slog.Logger // nil: nothing is logged
 }
 

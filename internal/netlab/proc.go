@@ -30,7 +30,7 @@ func (p *place) start(logname, kind string, args ...string) (*Proc, error) {
 	}
 
 	cmd := p.Command(context.Background(), args[0], args[1:]...)
-	cmd.Env = environ(p.lab.record.ID+"/"+p.part+"/"+kind, p.tools...)
+	cmd.Env = append(environ(p.lab.record.ID+"/"+p.part+"/"+kind, p.tools...), p.lab.o.Env...)
 	proc := &Proc{cmd: cmd, log: p.lab.logPath(p.label + "." + logname), done: make(chan struct{})}
 
 	// A file, not a pipe: the process may outlive this one, see Keep.
