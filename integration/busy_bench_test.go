@@ -21,7 +21,7 @@ type busyOperation struct {
 	// reference.
 	rows  []string
 	usual int
-	// baseline is a further size, at which the second row measures only this build. Zero means none.
+	// baseline is a further size, which the second row compares with the tenfold one. Zero means none.
 	baseline int
 
 	// Zero means busyRounds at the usual size, and as many at the tenfold size as at the usual one.
@@ -92,16 +92,16 @@ func (op busyOperation) run(t *testing.T) string {
 	} else {
 		usual, tenfold = addPair(op.usual, rounds), addPair(10*op.usual, tenfoldRounds)
 	}
-	var baseline *busySite
+	var baseline busyPair
 	if op.baseline > 0 {
-		baseline = add("", op.baseline, rounds)
+		baseline = addPair(op.baseline, rounds)
 	}
 	op.measure(t, sites)
 
 	table := busyRow(fmt.Sprintf(op.rows[0], usual.current.size), busyCells(usual, tenfold, 0)...)
 	switch {
-	case baseline != nil:
-		table += busyRow(op.rows[1], formatResult(middle(baseline.results[0])))
+	case op.baseline > 0:
+		table += busyRow(op.rows[1], busyCells(baseline, tenfold, 0)...)
 	case len(op.rows) > 1:
 		table += busyRow(op.rows[1], busyCells(usual, tenfold, 1)...)
 	}

@@ -58,10 +58,11 @@ var busyOperations = []busyOperation{
 		prepare: changeBesideWatchers,
 	},
 	{
-		name:    "run",
-		rows:    []string{"`docker run --rm`, %d networks"},
-		usual:   25,
-		prepare: runBesideNetworks,
+		name:     "run",
+		rows:     []string{"`docker run --rm`, %d networks", "The same, only the network weft"},
+		usual:    25,
+		baseline: 1,
+		prepare:  runBesideNetworks,
 	},
 	{
 		name:          "restart",
@@ -273,8 +274,10 @@ func changeBesideWatchers(t *testing.T, s *busySite) func() []float64 {
 
 func runBesideNetworks(t *testing.T, s *busySite) func() []float64 {
 	h := s.launchDocker(t)
-	addNetworks(t, h, s.size)
-	leavesBroken(h, "node", "node mode is off")
+	if s.size > 1 {
+		addNetworks(t, h, s.size)
+		leavesBroken(h, "node", "node mode is off")
+	}
 	return cpuMillis(t, func() { docker(t, h, "run", "--rm", "--network", "weft", "busybox", "true") }, routerPID(t, h))
 }
 
