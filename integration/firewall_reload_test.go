@@ -79,7 +79,7 @@ func TestFirewallReload(t *testing.T) {
 // listsDenial checks that `weft denied` shows a TCP connection, as text and as JSON.
 func listsDenial(t *testing.T, h *netlab.Host, source, target string, port int) {
 	t.Helper()
-	line := fmt.Sprintf(`(?m)^%s \(\S+\) +%s \(\S+\) +%d/tcp +[1-9]\d* +\d+[sm] ago .*access rules$`, source, target, port)
+	line := fmt.Sprintf(`(?m)^%s \(\S+\) +%s \(\S+\) +%d/tcp +[1-9]\d* +\d+[sm] ago .*access rules +\S+$`, source, target, port)
 	eventually(t, 20*time.Second, "weft denied lists the connection", func() error {
 		if out := do(t, h, "denied"); !regexp.MustCompile(line).MatchString(out) {
 			return fmt.Errorf("it prints:\n%s", out)

@@ -34,7 +34,7 @@ func policyDenies(t *testing.T, node *netlab.Host, from doer, source string, to 
 	t.Helper()
 	empty := udpSink(t, to, target, port)
 	sendDatagram(t, from, source, fmt.Sprint(target, ":", port))
-	answers(t, node, fmt.Sprintf(`(?m)\b%s\b.*\b%s\b.* %d/udp .* NetworkPolicy$`,
+	answers(t, node, fmt.Sprintf(`(?m)\b%s\b.*\b%s\b.* %d/udp .* NetworkPolicy +\S+$`,
 		regexp.QuoteMeta(source), regexp.QuoteMeta(target), port), weft, "denied")
 	empty()
 }

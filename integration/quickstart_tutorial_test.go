@@ -39,7 +39,8 @@ func lockDownTutorial(t *testing.T, hs []*debianlab.Host, compose, project strin
 	rules := map[string][]string{}
 	for i, h := range hs {
 		service := serviceOn[i]
-		rules[service] = append(rules[service], quoted(t, on(t, h, "weft denied"), "\n  "+service+": weft.allow=(.*)$"))
+		// A host lists its own audits first.
+		rules[service] = append(rules[service], quoted(t, on(t, h, "weft denied"), "\n  "+service+": weft.allow=(.*)"))
 	}
 	labels := map[string]string{}
 	for service, suggested := range rules {

@@ -138,7 +138,12 @@ func (s *Service) ownOwners(ctx context.Context, addr netip.Addr) (owners []repo
 
 // ownerOf describes an occupant of this host as the owner of one of its addresses.
 func (s *Service) ownerOf(o report.Occupant, addr netip.Prefix) report.AddressOwner {
+	// A bare namespace has no name of its own.
+	if o.Name == "" && len(o.Names) > 0 {
+		o.Name = strings.TrimSuffix(o.Names[0], ".")
+	}
 	owner := report.OwnerOfKey(o.Container, o.Name)
+
 	// The subnet of a misplaced address may belong to another network by now.
 	if !slices.Contains(o.Misplaced, addr) {
 		owner.Subnet, owner.Network = addr.Masked(), s.networkOf(addr.Masked())
