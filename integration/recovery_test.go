@@ -37,7 +37,7 @@ func TestContainersDownAfterRestore(t *testing.T) {
 	}
 	do(t, h, "stop")
 	sh(t, h, `
-tar -C /var/lib -xzf /run/backup --exclude weft/keyring --exclude weft/access-rules.json --exclude weft/recovery.json --exclude weft/homes.json
+tar -C /var/lib -xzf /run/backup --exclude weft/keyring --exclude weft/access-rules.json --exclude weft/recovery.json --exclude weft/homes.json --exclude weft/events.jsonl
 tar -C /var/lib -xzf /run/backup --skip-old-files`)
 	do(t, h, "launch", "--resume")
 	do(t, h, "prime", "--alone")

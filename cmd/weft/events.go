@@ -73,7 +73,7 @@ func (p *eventPrinter) run(ctx context.Context, follow bool) error {
 		case err != nil && cursor == "":
 			return err
 		case err != nil: // as during `weft set`
-			p.noteOnce("waiting for the router")
+			p.noteOnce("retrying: " + err.Error())
 		default:
 			cursor = response.Cursor
 			if err := p.print(response); err != nil || !follow {
