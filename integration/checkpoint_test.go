@@ -182,7 +182,7 @@ func awaitCheckpoint(t *testing.T, hs ...*netlab.Host) {
 	t.Helper()
 	for _, h := range hs {
 		says(t, h, 2*time.Minute, []string{"report", "-f", "{{gt .IPAM.Checkpoint 0}}"}, "true")
-		says(t, h, time.Minute, []string{"logs"}, "following a checkpoint")
+		says(t, h, time.Minute, []string{"logs"}, "using a checkpoint")
 		if notices := do(t, h, listNotices...); strings.Contains(notices, wearWarning) {
 			t.Errorf("%s still warns: %s", h.Name(), notices)
 		}

@@ -61,7 +61,7 @@ func TestRemovalReportsItsOutcome(t *testing.T) {
 			wantEqual(t, name+": the wait", time.Since(began), c.took)
 			wantEqual(t, name+": proposals left", len(sp.proposer.queued), 0)
 		}
-		wantParts(t, "the log", sp.log.String(), "took over a dead host", "addresses=65536")
+		wantParts(t, "the log", sp.log.String(), "took over the addresses of a dead host", "addresses=65536")
 	})
 }
 
