@@ -62,13 +62,15 @@ func TestWebUI(t *testing.T) {
 	// The card shows the links as host2 reports them.
 	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`)
 
-	// A container without a name is counted on other hosts.
-	const counted = "listed only on their own host: 1 on host2."
+	// Only its own host knows a container without a name, its rules, and the events there.
 	do(t, hs[1], "dns-remove", web.container)
-	browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("`+counted+`")`)
-	says(t, hs[0], 10*time.Second, []string{"containers"}, counted)
+	do(t, hs[1], "attach", "--allow", "app:80", web.container)
+	browser.Await(t, ctx, `["app:80", "healthy"].every((text) =>
+		document.querySelector("#card-containers").innerText.includes(text))`)
+	browser.Do(t, ctx, chromedp.Click("#back"), chromedp.Click("#tabs .events"))
+	browser.Await(t, ctx, `/host2\s+rules-change/.test(document.querySelector("#events").innerText)`)
 	do(t, hs[1], "dns-add", web.addr, web.container, "-h", "web.weft.local")
-	browser.Await(t, ctx, `document.querySelector("#card-note").textContent === ""`)
+	browser.Do(t, ctx, chromedp.Click("#tabs .hosts"), chromedp.Click("#hosts tbody tr:nth-child(2) a"))
 
 	// While this host's router restarts, the page is not live. At no time does it report an outage of the other host.
 	const record = `window.shown = "";

@@ -2,16 +2,12 @@
 // and imports, denied connections, and the owners of addresses. It asks the hosts through package meshquery. A host
 // that does not answer is shown from the replicated state, and named among the gaps.
 //
-// The web UI needs only [Service.Overview]. Its result has Workloads, Hosts and Networks, which replace the functions
-// of those names in package report, and Ports, Denied and Gaps.
-//
 // A Service keeps no state, and is safe for concurrent use.
 package inventory
 
 import (
 	"context"
 	"net/netip"
-	"slices"
 	"sync"
 
 	"weft/api"
@@ -46,7 +42,6 @@ type Scope int
 const (
 	ThisHost Scope = iota // for a caller who may not see other hosts' answers
 	AllHosts
-	allHostsShared // with answers that may be some seconds old
 )
 
 // ScopeOf returns the scope that the caller of an API request may have.
@@ -89,25 +84,16 @@ func (s *Service) Routes() []api.Route {
 	}
 }
 
-// Overview completes a report for the web UI. scope comes from [ScopeOf]. All callers share the other hosts' answers
-// for [meshquery.SharedFor], so a page may call it for each update. It blocks while those are renewed, for about a
-// second if a host is silent. A failure to read this host's denials becomes a notice in the result's report.
-func (s *Service) Overview(ctx context.Context, scope Scope, rep report.Report) (overview report.Overview) {
-	if scope == AllHosts {
-		scope = allHostsShared
-	}
-
+// Overview asks all hosts, for the web UI. Only root and Docker's users may see the result.
+func (s *Service) Overview(ctx context.Context, rep report.Report) (overview report.Overview) {
 	var ports report.Ports
-	var err error
 	var wg sync.WaitGroup
-	wg.Go(func() { overview.Inventory = s.Complete(ctx, scope, rep) })
-	wg.Go(func() { ports = s.listPorts(ctx, scope, rep) })
-	wg.Go(func() { overview.Denied, err = s.listDenied(ctx, scope) })
+	wg.Go(func() { overview.Inventory = s.Complete(ctx, AllHosts, rep) })
+	wg.Go(func() { ports = s.listPorts(ctx, AllHosts, rep) })
+	// The web UI reads this host's denials itself, and reports a failure to do so.
+	wg.Go(func() { overview.Denied, _ = s.listDenied(ctx, AllHosts) })
 	wg.Wait()
 
-	if err != nil {
-		overview.Report.Router.Notices = append(slices.Clip(rep.Router.Notices), "cannot "+err.Error())
-	}
 	overview.Ports = ports.Ports
 	overview.Gaps = overview.Inventory.Gaps.Union(ports.Gaps).Union(overview.Denied.Gaps)
 	return overview
@@ -117,11 +103,8 @@ func (s *Service) Overview(ctx context.Context, scope Scope, rep report.Report) 
 func ask[Args, Row any](
 	ctx context.Context, topic *meshquery.Topic[Args, Row], scope Scope, args Args,
 ) ([]meshquery.Answer[Row], report.Gaps) {
-	switch scope {
-	case AllHosts:
+	if scope == AllHosts {
 		return topic.Ask(ctx, args)
-	case allHostsShared:
-		return topic.AskShared(ctx, args)
 	}
 	return []meshquery.Answer[Row]{topic.AskSelf(ctx, args)}, topic.Withheld()
 }

@@ -7,10 +7,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -363,40 +361,19 @@ func TestNamesakeHostsAreToldApart(t *testing.T) {
 func TestOtherUsersCauseNoCall(t *testing.T) {
 	m := mixedMesh()
 	h := m.hosts[0]
-	overview := h.Overview(t.Context(), ThisHost, h.Listing())
+	inv := h.Complete(t.Context(), ThisHost, h.Listing())
+	h.listPorts(t.Context(), ThisHost, h.Listing())
+	_, _ = h.listDenied(t.Context(), ThisHost)
 	whois, _ := h.Whois(t.Context(), ThisHost, addr("10.41.2.2"))
 
 	if calls := m.calls.Load(); calls != 0 || whois.Owners[0].Kind != report.OwnerUnknown {
 		t.Errorf("%d calls, and the owners %v", calls, whois.Owners)
 	}
-	if got, want := report.RenderWorkloads(overview.Workloads()), report.RenderWorkloads(report.Workloads(h.Listing())); got != want {
+	if got, want := report.RenderWorkloads(inv.Workloads()), report.RenderWorkloads(report.Workloads(h.Listing())); got != want {
 		t.Errorf("got:\n%swant:\n%s", got, want)
 	}
-	if line := overview.Gaps.Line(); line != "incomplete for host2, host3, host4 (needs root)" {
+	if line := inv.Gaps.Line(); line != "incomplete for host2, host3, host4 (needs root)" {
 		t.Errorf("the line is %q", line)
-	}
-}
-
-func TestTenPagesCostAsMuchAsOne(t *testing.T) {
-	callsOf := func(pages int) (calls int32) {
-		synctest.Test(t, func(t *testing.T) {
-			m := newMesh(3)
-			var wg sync.WaitGroup
-			for page := range pages {
-				wg.Go(func() {
-					time.Sleep(time.Duration(page) * 77 * time.Millisecond)
-					for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(time.Second) {
-						m.hosts[0].Overview(t.Context(), AllHosts, m.hosts[0].Listing())
-					}
-				})
-			}
-			wg.Wait()
-			calls = m.calls.Load()
-		})
-		return calls
-	}
-	if one, ten := callsOf(1), callsOf(10); one == 0 || ten > one {
-		t.Errorf("%d calls for one page, and %d for ten", one, ten)
 	}
 }
 

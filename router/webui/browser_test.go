@@ -1,6 +1,7 @@
 package webui
 
 import (
+	stdcmp "cmp"
 	"context"
 	"fmt"
 	"net"
@@ -25,10 +26,13 @@ import (
 
 // router serves the web UI for a report, as a real router does.
 type router struct {
-	addr   string
-	report atomic.Pointer[report.Report]
-	stop   func()
-	frozen sync.Mutex // while it is held, the router sends nothing, and keeps its connections open
+	addr     string
+	allUsers bool
+	report   atomic.Pointer[report.Report]
+	// answers is what the hosts answer. If it is nil, none does, and none is named as missing.
+	answers atomic.Pointer[answers]
+	stop    func()
+	frozen  sync.Mutex // while it is held, the router sends nothing, and keeps its connections open
 }
 
 func newRouter(t *testing.T, r report.Report) *router {
@@ -49,6 +53,21 @@ func (r *router) currentReport() report.Report {
 	return *r.report.Load()
 }
 
+func (r *router) sources() Sources {
+	current := func() answers { return *stdcmp.Or(r.answers.Load(), new(answers)) }
+	return Sources{
+		Report: r.currentReport,
+		Ports:  func() []report.ForwardedPort { return nil },
+		Overview: func(_ context.Context, rep report.Report) report.Overview {
+			overview := current().Overview
+			overview.Report = rep
+			return overview
+		},
+		Events: func(context.Context, int) []report.Event { return current().events },
+		Links:  r.links,
+	}
+}
+
 // links returns the connections of a host that reaches all others, the first one via a relay.
 func (r *router) links(_ context.Context, id string) ([]Link, error) {
 	var links []Link
@@ -66,7 +85,8 @@ func (r *router) run(t *testing.T) {
 	s, err := api.New(api.Options{
 		Socket:   filepath.Join(t.TempDir(), "weft.sock"),
 		HTTPAddr: r.addr,
-		Routes:   Routes(r.currentReport, r.links),
+		AllUsers: r.allUsers,
+		Routes:   Routes(r.sources()),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -270,7 +290,7 @@ func TestNamesAreEscaped(t *testing.T) {
 
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
 	for _, list := range []string{"hosts", "networks", "containers", "services", "names"} {
-		browser.Await(t, ctx, `document.querySelectorAll("#tabs button").length === 6`)
+		browser.Await(t, ctx, `document.querySelectorAll("#tabs button").length === 8`)
 		browser.Do(t, ctx, chromedp.Click(`#tabs .`+list))
 		browser.Await(t, ctx, row(list, `<img src=x onerror=`))
 		browser.Await(t, ctx, `document.documentElement.scrollWidth <= innerWidth`) // even on a phone

@@ -1,7 +1,6 @@
 package webui
 
 import (
-	"context"
 	"net/netip"
 	"testing"
 	"time"
@@ -39,12 +38,4 @@ func TestDeniedTab(t *testing.T) {
 
 	r.report.Store(&without)
 	browser.Await(t, ctx, `document.querySelector("#tabs .denied b").innerText === "0"`)
-}
-
-// A host without denials does not suggest that the mesh has none.
-func TestDeniedTabNamesItsScope(t *testing.T) {
-	atEachWidth(t, generated(3, 3, 0), func(t *testing.T, ctx context.Context, _ *router) {
-		browser.Do(t, ctx, chromedp.Click("#tabs .denied"))
-		browser.Await(t, ctx, `/Only the denials of ber-01.*target's host/.test(document.body.innerText)`)
-	})
 }

@@ -2,7 +2,6 @@ package webui
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"weft/api"
@@ -43,36 +42,60 @@ func LinksOf(r report.Report) []Link {
 	return links
 }
 
-// maxQueriedHosts limits how many hosts are queried concurrently.
-const maxQueriedHosts = 16
+const (
+	// maxQueriedHosts limits how many hosts are queried concurrently.
+	maxQueriedHosts = 16
+	// linksInterval is how often a page asks for links.
+	linksInterval = 5 * time.Second
+)
 
 // linksReply is one host's reply.
 type linksReply struct {
-	Links []Link `json:"Links"`
-	Error string `json:"Error"` // why the request failed
+	Links []Link        `json:"Links"`
+	Error string        `json:"Error"` // why the request failed
+	Age   time.Duration `json:"Age"`   // of the counters, from which the page computes the traffic
 }
 
-// collectLinks calls fetch concurrently for the given hosts, and returns their replies by peer ID.
-func collectLinks(
-	ctx context.Context, fetch func(context.Context, string) ([]Link, error), ids []string,
-) (map[string]*linksReply, error) {
+// shareLinks returns the calls of fetch by peer ID. All clients share one limit on them, because any local user can
+// open the UI.
+func shareLinks(fetch func(context.Context, string) ([]Link, error)) *sharedCalls[linksReply] {
+	slots := make(chan struct{}, maxQueriedHosts)
+	return shareCalls(linksInterval, func(id string) linksReply {
+		slots <- struct{}{}
+		defer func() { <-slots }()
+
+		// A host that fails is reported in its reply, and does not fail the request.
+		links, err := fetch(context.Background(), id)
+		if err != nil {
+			return linksReply{Error: err.Error()}
+		}
+		return linksReply{Links: links}
+	})
+}
+
+// collectLinks asks the given hosts concurrently, and returns their replies by peer ID.
+func collectLinks(ctx context.Context, links *sharedCalls[linksReply], ids []string) (map[string]linksReply, error) {
 	if len(ids) > maxQueriedHosts {
 		return nil, api.BadRequest("", "cannot query %d hosts: the limit is %d", len(ids), maxQueriedHosts)
 	}
 
-	replies := map[string]*linksReply{}
-	var fetching sync.WaitGroup
+	calls := map[string]*call[linksReply]{}
 	for _, id := range ids {
-		reply := new(linksReply)
-		replies[id] = reply
-		fetching.Go(func() {
-			// A host that fails is reported in its reply, and does not fail the request.
-			var err error
-			if reply.Links, err = fetch(ctx, id); err != nil {
-				reply.Error = err.Error()
-			}
-		})
+		if calls[id] = links.join(id); calls[id] == nil {
+			return nil, api.Unavailable("", "too many hosts have been queried")
+		}
 	}
-	fetching.Wait()
+	for _, c := range calls {
+		select {
+		case <-c.done:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+
+	replies := map[string]linksReply{}
+	for id, c := range calls {
+		replies[id] = linksReply{c.result.Links, c.result.Error, time.Since(c.endedAt)}
+	}
 	return replies, nil
 }

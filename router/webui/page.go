@@ -1,8 +1,9 @@
 // Package webui serves the web UI: the static files in files/, which need no build step, and the data that they
 // request.
 //
-// The data comes from the router's report, and is computed only while a client is connected. The UI consists of
-// read-only API routes, so package api controls access to it.
+// The data comes from the router's report and, for root and Docker's users, from the answers of the other hosts
+// (answers.go). It is computed only while a client is connected, and all clients share the calls to other hosts
+// (shared.go). The UI consists of read-only API routes, so package api controls access to it.
 package webui
 
 import (
@@ -28,36 +29,36 @@ const (
 	maxInterval = 10 * time.Second
 )
 
-// Routes serves the web UI at / and its resources under /page/. currentReport returns the router's report, and links
-// fetches the tunnels of the host with the given peer ID.
-func Routes(
-	currentReport func() report.Report, links func(ctx context.Context, id string) ([]Link, error),
-) []api.Route {
+// Sources provide the data of the web UI.
+type Sources struct {
+	Report func() report.Report          // with this host's denials
+	Ports  func() []report.ForwardedPort // of this host
+
+	// These ask other hosts, and limit how long they wait.
+	Overview func(context.Context, report.Report) report.Overview
+	Events   func(ctx context.Context, limit int) []report.Event  // the latest, newest first
+	Links    func(ctx context.Context, id string) ([]Link, error) // of the host with a peer ID
+}
+
+// Routes serves the web UI at / and its resources under /page/.
+func Routes(sources Sources) []api.Route {
 	read := func(path string, h api.Handler) api.Route {
 		return api.Route{Method: "GET", Path: path, ReadOnly: true, Handle: h}
 	}
 
-	// Each fetch is an RPC to another host. All clients share one limit on them, because any local user can open the
-	// UI.
-	fetchSlots := make(chan struct{}, maxQueriedHosts)
-	fetchLinks := func(ctx context.Context, id string) ([]Link, error) {
-		select {
-		case fetchSlots <- struct{}{}:
-			defer func() { <-fetchSlots }()
-			return links(ctx, id)
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
-
+	rounds, links := shareCalls(askInterval, sources.askHosts), shareLinks(sources.Links)
 	watchers := make(streamSlots, maxStreams)
 	return []api.Route{
 		read("/{$}", func(context.Context, *api.Request) (any, error) { return staticFile("index.html") }),
-		read("/page/watch", func(context.Context, *api.Request) (any, error) {
-			return watchers.admitStream(watchViewModel(currentReport))
+		read("/page/watch", func(_ context.Context, q *api.Request) (any, error) {
+			view := func() viewModel { return viewModelOf(sources.Report()) }
+			if q.IsPrivileged() {
+				view = sources.privilegedView(rounds)
+			}
+			return watchers.admitStream(watchViewModel(view))
 		}),
 		read("/page/links", func(ctx context.Context, q *api.Request) (any, error) {
-			return collectLinks(ctx, fetchLinks, q.QueryAll("peer"))
+			return collectLinks(ctx, links, q.QueryAll("peer"))
 		}),
 		read("/page/{file}", func(_ context.Context, q *api.Request) (any, error) {
 			return staticFile(q.Path("file"))
@@ -82,10 +83,10 @@ func staticFile(name string) (any, error) {
 
 // watchViewModel sends a full snapshot, and then a JSON Merge Patch (RFC 7396) every second. While updates
 // pause, it sends null as a heartbeat, because the page warns after a few seconds of silence.
-func watchViewModel(currentReport func() report.Report) api.Stream {
+func watchViewModel(view func() viewModel) api.Stream {
 	return func(ctx context.Context, write func(any) error) error {
 		began := time.Now()
-		shown := viewModelOf(currentReport())
+		shown := view()
 		var took time.Duration
 		for event := any(shown); ; {
 			// The pause depends on the faster of the last two updates, without the time spent on a slow client. A
@@ -109,7 +110,7 @@ func watchViewModel(currentReport func() report.Report) api.Stream {
 			}
 
 			began = time.Now()
-			next := viewModelOf(currentReport())
+			next := view()
 			event = mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next))
 			if event == nil {
 				event = struct{}{}

@@ -51,6 +51,10 @@ func TestMergePatch(t *testing.T) {
 	}
 }
 
+func viewOf(current func() report.Report) func() viewModel {
+	return func() viewModel { return viewModelOf(current()) }
+}
+
 func asJSON(t *testing.T, v any) (out any) {
 	t.Helper()
 	b, err := json.Marshal(v)
@@ -120,7 +124,7 @@ func TestWatchSendsChanges(t *testing.T) {
 		var got []string
 		ctx, cancel := context.WithCancel(t.Context())
 		began := time.Now()
-		err := watchViewModel(now)(ctx, func(v any) error {
+		err := watchViewModel(viewOf(now))(ctx, func(v any) error {
 			time.Sleep(10 * time.Second) // a slow reader
 			b, err := json.Marshal(v)
 			got = append(got, string(b))

@@ -67,7 +67,7 @@ func TestOneSlowReportCausesNoPause(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		_ = watchViewModel(suspendedOnce)(ctx, func(event any) error {
+		_ = watchViewModel(viewOf(suspendedOnce))(ctx, func(event any) error {
 			if event == nil {
 				t.Fatalf("a heartbeat follows report %d", reports)
 			}
@@ -102,7 +102,7 @@ func TestHeartbeatsFillPauses(t *testing.T) {
 		var isHeartbeat []bool
 		ctx, cancel := context.WithCancel(t.Context())
 		last := time.Now()
-		err := watchViewModel(slow)(ctx, func(event any) error {
+		err := watchViewModel(viewOf(slow))(ctx, func(event any) error {
 			if silence := time.Since(last); silence > 1200*time.Millisecond {
 				t.Errorf("silent for %v", silence)
 			}

@@ -4,31 +4,31 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"slices"
 	"testing"
 
 	"weft/api"
-	"weft/api/report"
 )
 
 func TestWatchersAreLimited(t *testing.T) {
-	routes := Routes(func() report.Report { return report.Report{} }, nil)
-	watch := routes[slices.IndexFunc(routes, func(r api.Route) bool { return r.Path == "/page/watch" })].Handle
+	watchers := make(streamSlots, maxStreams)
+	watch := func() (any, error) {
+		return watchers.admitStream(watchViewModel(func() viewModel { return viewModel{} }))
+	}
 	var last any
 	for range maxStreams {
 		var err error
-		if last, err = watch(t.Context(), nil); err != nil {
+		if last, err = watch(); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	_, err := watch(t.Context(), nil)
+	_, err := watch()
 	if e, ok := errors.AsType[*api.Error](err); !ok || e.HTTPStatus != http.StatusServiceUnavailable {
 		t.Fatalf("beyond the limit: %v", err)
 	}
 
 	_ = last.(api.Stream)(t.Context(), func(any) error { return io.ErrClosedPipe })
-	if _, err := watch(t.Context(), nil); err != nil {
+	if _, err := watch(); err != nil {
 		t.Errorf("after a client has left: %v", err)
 	}
 }

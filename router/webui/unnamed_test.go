@@ -14,7 +14,7 @@ func TestUnnamedContainersAreCounted(t *testing.T) {
 	rep.DNS.Unnamed = map[string]int{rep.Router.Peers[1].ID: 2}
 	atEachWidth(t, rep, func(t *testing.T, ctx context.Context, r *router) {
 		const counted = `document.body.innerText.includes("listed only on their own host: 2 on fra-01.")`
-		browser.Await(t, ctx, `document.querySelector("#summary").innerText.includes(" 5 containers")`)
+		browser.Await(t, ctx, `document.querySelector("#summary").innerText.includes(" 3 containers")`)
 		browser.Do(t, ctx, chromedp.Click("#tabs .containers"))
 		browser.Await(t, ctx, counted)
 		run(t, ctx, `location.hash = "`+rep.Router.Peers[1].ID+`"`)

@@ -36,19 +36,30 @@ type viewModel struct {
 	Names      map[string][]report.DNSEntry   // by name
 	Services   map[string][]report.Service    // by name
 	Unnamed    map[string]int                 // see report.DNS
-	Denied     map[string]report.Denial       // by source, target, port and filter
+	Denied     map[string]report.Denial       // by host, source, target, port and filter
+
+	// These are only for root and Docker's users.
+	Privileged bool
+	Ports      []report.ForwardedPort // this host's have no HostID
+	Events     []report.Event
+	Gaps       report.Gaps
+	Incomplete string // a sentence that names the hosts in Gaps
 }
 
-// maxDenials limits the denied connections in a viewModel, because a port scan changes thousands every second.
+// maxDenials limits the denied connections of this host in a viewModel, and those of all others together, because a
+// port scan changes thousands every second.
 const maxDenials = 500
 
 // addDenied adds the most recent denials.
 func (m *viewModel) addDenied(d report.Denied) {
 	for _, c := range d.Connections[:min(len(d.Connections), maxDenials)] {
-		m.Denied[fmt.Sprintln(c.Source, c.Target, c.Protocol, c.Port, c.DeniedBy)] = c
+		m.Denied[fmt.Sprintln(c.HostID, c.Source, c.Target, c.Protocol, c.Port, c.DeniedBy)] = c
 	}
-	if d.Incomplete || len(d.Connections) > maxDenials {
-		m.Notices = append(slices.Clip(m.Notices), "the list of denied connections is incomplete; see `weft denied`")
+
+	const notice = "the list of denied connections is incomplete; see `weft denied`"
+	isIncomplete := d.Incomplete || len(d.Connections) > maxDenials
+	if isIncomplete && !slices.Contains(m.Notices, notice) {
+		m.Notices = append(slices.Clip(m.Notices), notice)
 	}
 }
 
@@ -72,21 +83,19 @@ type container struct {
 // patch, which replaces a list as a whole, but a map key by key. So the large tables are maps.
 func viewModelOf(rep report.Report) viewModel {
 	model := viewModel{
-		Version:    rep.Version,
-		Self:       rep.Router.ID,
-		FastPath:   rep.Router.FastPath.String(),
-		Waiting:    rep.Router.Waiting,
-		Notices:    rep.Router.Notices,
-		Hosts:      map[string]host{},
-		Clients:    map[string]report.Client{},
-		Copies:     map[string]report.Copy{},
-		Routes:     map[string]report.Route{},
-		Containers: map[string][]container{},
-		Networks:   map[string]report.NetworkUsage{},
-		Names:      map[string][]report.DNSEntry{},
-		Services:   map[string][]report.Service{},
-		Unnamed:    map[string]int{},
-		Denied:     map[string]report.Denial{},
+		Version:  rep.Version,
+		Self:     rep.Router.ID,
+		FastPath: rep.Router.FastPath.String(),
+		Waiting:  rep.Router.Waiting,
+		Notices:  rep.Router.Notices,
+		Hosts:    map[string]host{},
+		Clients:  map[string]report.Client{},
+		Copies:   map[string]report.Copy{},
+		Routes:   map[string]report.Route{},
+		Names:    map[string][]report.DNSEntry{},
+		Services: map[string][]report.Service{},
+		Unnamed:  map[string]int{},
+		Denied:   map[string]report.Denial{},
 	}
 	if rep.Denied != nil {
 		model.addDenied(*rep.Denied)
@@ -171,13 +180,8 @@ func (m *viewModel) addHosts(rep report.Report) {
 
 // addContainers adds the containers, with their networks, services and DNS names. It must follow addHosts.
 func (m *viewModel) addContainers(rep report.Report) {
-	for _, w := range report.Workloads(rep) {
-		m.Containers[w.HostID] = append(m.Containers[w.HostID], container{w, w.Access.Words()})
-	}
-	for _, n := range report.Networks(rep) {
-		// A name can have several subnets if hosts disagree, so the key has both.
-		m.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
-	}
+	m.setContainers(report.Workloads(rep))
+	m.setNetworks(report.Networks(rep))
 
 	services := report.Services(rep, report.ServiceFilter{MainOnly: true, WithStopped: true})
 	m.Stopped = report.DescribeStopped(services)
@@ -203,6 +207,21 @@ func (m *viewModel) addContainers(rep report.Report) {
 			e.Container = report.ShortContainer(e.Container)
 			m.Names[e.Name] = append(m.Names[e.Name], e)
 		}
+	}
+}
+
+func (m *viewModel) setContainers(workloads []report.Workload) {
+	m.Containers = map[string][]container{}
+	for _, w := range workloads {
+		m.Containers[w.HostID] = append(m.Containers[w.HostID], container{w, w.Access.Words()})
+	}
+}
+
+func (m *viewModel) setNetworks(networks []report.NetworkUsage) {
+	m.Networks = map[string]report.NetworkUsage{}
+	for _, n := range networks {
+		// A name can have several subnets if hosts disagree, so the key has both.
+		m.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
 	}
 }
 

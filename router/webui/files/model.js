@@ -1,5 +1,5 @@
 // Converts the router's snapshot into searchable lists of hosts, networks, containers, names, services, homes,
-// clients, routes and denials.
+// ports, clients, routes, denials and events.
 
 export const ways = {
   direct: "direct",
@@ -60,7 +60,8 @@ export function lists(picture, traffic, now) {
     names: (c.Names ?? []).flatMap((name) => [name, ...(c.Networks ?? []).map((n) => `${name}.${n}`)]).map(qualified).join(" "),
     networks: (c.Networks ?? []).join(", "),
     addresses: [...(c.Addresses ?? []), ...(c.IPv6Addresses ?? [])].join(", "),
-    state: c.Health,
+    state: c.State || c.Health,
+    runs: c.Health !== "stopped",
     access: (c.Allows ?? []).join(", "),
   })));
   const names = Object.entries(picture.Names).flatMap(([name, entries]) => entries.map((e) => ({
@@ -85,7 +86,7 @@ export function lists(picture, traffic, now) {
       state: h.State,
       address: h.Address,
       ...reached(h.Way, h.Link, why, traffic.of(id, h.Link, now)),
-      containers: (picture.Containers[id] ?? []).filter((c) => c.Health !== "stopped").length + unnamed,
+      containers: (picture.Containers[id] ?? []).filter((c) => c.Health !== "stopped").length,
       unnamed,
       version: h.Peer.Version ?? "",
       release: (h.Peer.Version ?? "").split("+")[0], // without the commit
@@ -97,19 +98,22 @@ export function lists(picture, traffic, now) {
   const text = (fields) => fields.join(" ").toLowerCase();
   for (const c of containers) c.text = text([c.id, c.name, c.names, c.networks, c.addresses, c.hostName]);
   for (const n of names) n.text = text([n.fqdn, n.says, n.container, n.hostName]);
-  const running = Map.groupBy(containers.filter((c) => c.state !== "stopped"), (c) => c.host);
+  const running = Map.groupBy(containers.filter((c) => c.runs), (c) => c.host);
   for (const h of hosts) h.services = (running.get(h.host) ?? []).map((c) => c.name).join(", ");
   for (const h of hosts) h.text = text([h.host, h.hostName, h.address, h.endpoints]);
   hosts.sort((a, b) => compare(a.hostName, b.hostName));
   const clients = Object.values(picture.Clients).map((c) => client(c, picture.Self));
   const byAddress = new Map(containers.flatMap((c) => c.addresses.split(", ").map((address) => [address, c])));
-  const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, picture.Self, byAddress));
+  const placeOf = ({ HostID: id }) => ({ host: id || picture.Self, hostName: nameOf(id || picture.Self) });
+  const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, placeOf(d), byAddress));
+  const ports = (picture.Ports ?? []).map((p) => port(p, placeOf(p)));
+  const events = (picture.Events ?? []).map(event);
   const byKey = new Map(containers.map((c) => [c.key, c]));
   const services = Object.values(picture.Services).flat().flatMap((s) => replicas(s, qualified, byKey));
   const routes = Object.values(picture.Routes).map((r) => route(r, picture.Self));
   const networks = Object.entries(picture.Networks).map(([key, n]) => network(key, n, picture.Self));
   const homes = Object.entries(picture.Copies).map(([key, c]) => copy(key, c, picture.Hosts[c.Host] !== undefined));
-  return { hosts, networks, containers, names, clients, routes, denied, services, homes };
+  return { hosts, networks, containers, names, clients, routes, denied, services, homes, ports, events };
 }
 
 // contact returns when a host was last heard from, as text and for sorting.
@@ -166,12 +170,43 @@ function route(r, host) {
   return row;
 }
 
-// denial returns the row of a connection that this host has denied. containers is keyed by address.
-function denial(key, d, host, containers) {
+// port returns a row of `weft ports`. place has the ID and the name of its host.
+function port(p, place) {
+  const row = {
+    key: [place.host, p.Kind, p.At, p.To].join(" "),
+    ...place,
+    kind: p.Kind,
+    port: p.At,
+    target: p.To,
+    network: p.Network ?? "",
+    state: p.State,
+    reason: p.NoBackend ?? "",
+  };
+  row.text = [row.kind, row.port, row.target, row.network, row.hostName].join(" ").toLowerCase();
+  return row;
+}
+
+// event returns a row of `weft events`. An event has only the nickname of its host, if any.
+function event(e) {
+  const row = {
+    key: [e.time, e.host, e.code, e.name, e.detail].join(" "),
+    host: "",
+    hostName: e.host ?? "",
+    time: Date.parse(e.time),
+    code: e.code,
+    name: e.name ?? "",
+    detail: e.detail ?? "",
+  };
+  row.text = [row.hostName, row.code, row.name, row.detail].join(" ").toLowerCase();
+  return row;
+}
+
+// denial returns a row of `weft denied`. place is as for a port, and containers is keyed by address.
+function denial(key, d, place, containers) {
   const end = (e) => (e.Name ? `${e.Name} (${e.Address})` : e.Address + (e.Host ? " on " + e.Host : ""));
   const row = {
     key,
-    host,
+    ...place,
     source: end(d.Source),
     target: end(d.Target),
     port: d.Port ? `${d.Port}/${d.Protocol}` : d.Protocol,
@@ -180,7 +215,7 @@ function denial(key, d, host, containers) {
     by: d.DeniedBy,
   };
   const ends = [d.Source, d.Target].map((e) => containers.get(e.Address)?.text);
-  row.text = [row.source, row.target, row.port, row.by, ...ends].join(" ").toLowerCase();
+  row.text = [row.source, row.target, row.port, row.by, row.hostName, ...ends].join(" ").toLowerCase();
   return row;
 }
 
@@ -208,7 +243,7 @@ function client(c, host) {
 // is keyed by host and ID.
 function replicas(service, qualified, containers) {
   const healthy = service.Replicas.filter((r) => r.State === "healthy").length;
-  const port = (p) => (p.Name ? `${p.Name}${p.Proto === "tcp" ? "" : "/" + p.Proto}=${p.Number}` : p.Number);
+  const portText = (p) => (p.Name ? `${p.Name}${p.Proto === "tcp" ? "" : "/" + p.Proto}=${p.Number}` : p.Number);
   const id = [service.Name, service.Subnet].join(" ");
   const listed = service.Replicas.length > 0 ? service.Replicas : [{ Host: "", Address: "", State: "" }];
   const fqdns = [service.Name, `${service.Name}.${service.Network ?? ""}`].map(qualified);
@@ -224,7 +259,7 @@ function replicas(service, qualified, containers) {
       healthy: `${healthy}/${service.Replicas.length}`,
       virtualIP: service.VirtualIP ?? "",
       address: r.Address,
-      ports: (r.Ports ?? []).map(port).join(", "),
+      ports: (r.Ports ?? []).map(portText).join(", "),
       state: r.State,
     };
     row.text = [...fqdns, row.network, row.virtualIP, row.address, row.ports, r.Container, row.hostName, container?.text]

@@ -71,6 +71,21 @@ const ofDenial = [
   { title: "Last", text: (d) => new Date(d.last).toLocaleTimeString(), value: (d) => d.last, class: "figure" },
   { title: "Denied by", text: (d) => d.by },
 ];
+const ofPort = [
+  { title: "Port", text: (p) => p.port },
+  { title: "Kind", text: (p) => p.kind },
+  { title: "Target", text: (p) => p.target },
+  { title: "Network", text: (p) => p.network },
+  state,
+  { title: "Reason", text: (p) => p.reason },
+];
+const ofEvent = [
+  { title: "Time", text: (e) => dateAndTime(new Date(e.time)), value: (e) => e.time, class: "time" },
+  { title: "Host", text: (e) => e.hostName },
+  { title: "Event", text: (e) => e.code, class: "state" },
+  { title: "Name", text: (e) => e.name },
+  { title: "Detail", text: (e) => e.detail },
+];
 const ofPath = [
   { title: "Path", text: wayText, class: "way" },
   { title: "RTT", text: (h) => ms(h.rtt), value: (h) => h.rtt, class: "figure" },
@@ -93,12 +108,15 @@ const tables = {
   names: new Table(at("names"), [...ofName, host], render),
   services: new Table(at("services"), [...ofReplica, host], render),
   homes: new Table(at("homes"), [...ofCopy, host], render),
+  ports: new Table(at("ports"), [...ofPort, host], render),
   clients: new Table(at("clients"), ofClient, render),
   routes: new Table(at("routes"), ofRoute, render),
-  denied: new Table(at("denied"), ofDenial, render),
+  denied: new Table(at("denied"), [...ofDenial, host], render),
+  events: new Table(at("events"), ofEvent, render),
 };
+tables.events.order.down = true; // the newest first
 // The path filter selects hosts, so it applies only to the lists in which each row belongs to one host.
-const filteredByPath = ["hosts", "containers", "names", "services", "homes"];
+const filteredByPath = ["hosts", "containers", "names", "services", "homes", "ports"];
 const onCard = {
   containers: new Table(at("card-containers"), ofContainer, render),
   names: new Table(at("card-names"), ofName, render),
@@ -151,10 +169,10 @@ async function ask(chosen) {
   const replies = await get("page/links?" + query, round.end.signal);
   round.due = performance.now() + 5000; // more frequent calls would show up as traffic
   for (const id of ids) {
-    const { Links: links, Error: error } = replies?.[id] ?? { Error: "the request failed" };
+    const { Links: links, Error: error, Age: age } = replies?.[id] ?? { Error: "the request failed" };
     round.errors.set(id, error);
     if (!links) round.views.delete(id);
-    else round.views.set(id, seenFrom(id, all.hosts, links, round.traffic.get(id), performance.now()));
+    else round.views.set(id, seenFrom(id, all.hosts, links, round.traffic.get(id), performance.now() - age / 1e6));
   }
   render();
 }
@@ -163,16 +181,19 @@ async function ask(chosen) {
 // large mesh.
 function stale(why, kind = "lost") {
   document.body.className = kind;
-  const time = received?.toLocaleString([], { dateStyle: "short", timeStyle: "medium" });
-  text(at("live"), time ? `${why}; last data from ${time}` : why);
+  text(at("live"), received ? `${why}; last data from ${dateAndTime(received)}` : why);
+}
+
+function dateAndTime(date) {
+  return date.toLocaleString([], { dateStyle: "short", timeStyle: "medium" });
 }
 
 function render() {
   if (!all) return;
   const words = at("find").value.toLowerCase().split(/\s+/).filter(Boolean);
   const hit = Object.fromEntries(Object.keys(tables).map((name) => [name, found(all[name], words)]));
-  for (const name of ["homes", "clients", "routes"]) { // many hosts have none
-    if (all[name].length > 0) continue;
+  const unused = ["homes", "clients", "routes"].filter((name) => all[name].length === 0); // as on many hosts
+  for (const name of [...unused, ...(picture.Privileged ? [] : ["ports", "events"])]) {
     delete hit[name];
     if (list === name) list = "hosts";
   }
@@ -229,19 +250,33 @@ function restore() {
 
 // note says what a list leaves out.
 function note(name) {
-  if (name === "containers") return unlisted(all.hosts);
-  if (name !== "denied") return "";
-  const self = all.hosts.find((h) => h.here).hostName;
-  return `Only the denials of ${self} are listed. Access rules deny a connection on the target's host, so look at that host's page.`;
+  switch (name) {
+    case "containers":
+      return unlisted(all.hosts);
+    case "denied": {
+      const self = all.hosts.find((h) => h.here).hostName;
+      return picture.Privileged ? picture.Incomplete : `Only the denials of ${self} are listed. Access rules deny a connection on the target's host, which only root and Docker's users can ask.`;
+    }
+    case "ports":
+      return picture.Incomplete;
+    case "events":
+      return `These are the latest events; weft events lists them all. ${picture.Incomplete}`;
+  }
+  return "";
 }
 
-// unlisted counts the running containers of some hosts that have no row.
+// unlisted says which containers of some hosts have no row.
 function unlisted(hosts) {
-  if (!picture.Domain && hosts.some((h) => !h.here)) return "The containers of other hosts are omitted, because this router runs with --no-dns.";
+  const hasGap = (h) => !h.here && (!picture.Privileged || picture.Gaps?.some((gap) => gap.host_id === h.host));
+  const sentences = hosts.length > 1 || hosts.some(hasGap) ? [picture.Incomplete] : [];
   const counts = hosts.filter((h) => h.unnamed).map((h) => `${h.unnamed} on ${h.hostName}`);
-  if (counts.length === 0) return "";
-  const more = counts.length > 8 ? ` and ${counts.length - 8} more` : "";
-  return `Containers without a DNS name are listed only on their own host: ${counts.slice(0, 8).join(", ")}${more}.`;
+  if (!picture.Domain && hosts.some(hasGap)) {
+    sentences.push("The containers of hosts that have not answered are omitted, because this router runs with --no-dns.");
+  } else if (counts.length > 0) {
+    const more = counts.length > 8 ? ` and ${counts.length - 8} more` : "";
+    sentences.push(`Containers without a DNS name are listed only on their own host: ${counts.slice(0, 8).join(", ")}${more}.`);
+  }
+  return sentences.join(" ").trim();
 }
 
 // size returns the number on a list's tab. A service counts once, although each of its replicas has a row.
@@ -254,7 +289,9 @@ function header() {
   text(at("self"), "weft on " + self);
   if (document.title !== "weft on " + self) document.title = "weft on " + self;
   const sum = (key) => rate(all.hosts.reduce((n, h) => n + h[key], 0)) || "0\u00a0kbit/s";
-  text(at("summary"), `${count(all.hosts.length, "host")}, ${count(all.hosts.reduce((n, h) => n + h.containers, 0), "container")}, ${sum("in")} in, ${sum("out")} out`);
+  const running = all.containers.filter((c) => c.runs).length;
+  const containers = count(all.containers.length, "container") + (running < all.containers.length ? ` (${running} running)` : "");
+  text(at("summary"), `${count(all.hosts.length, "host")}, ${containers}, ${sum("in")} in, ${sum("out")} out`);
   const targets = (picture.Targets ?? []).map((t) => `${t.Endpoint}: ${t.Error || t.State}`);
   const notices = [...(picture.Waiting ?? []).map((w) => "Waiting " + w), ...targets, ...(picture.Notices ?? [])];
   // A host may be off on purpose, and a container may be stopped or starting.
