@@ -32,10 +32,9 @@ func NewHistory(own *Recorder, queries *meshquery.Service) *History {
 }
 
 // Latest returns the latest events of the mesh, at most limit and newest first. It has only a few for each name, so
-// that a crash loop does not fill the list. It may take as long as [meshquery.Topic.AskShared], through which all
-// callers with the same limit share the other hosts' answers. Only root and Docker's users may see the result.
+// that a crash loop does not fill the list. Only root and Docker's users may see the result.
 func (h *History) Latest(ctx context.Context, limit int) []report.Event {
-	answers, _ := h.topic.AskShared(ctx, query{MaxAge: math.MaxInt64, Limit: limit})
+	answers, _ := h.topic.Ask(ctx, query{MaxAge: math.MaxInt64, Limit: limit})
 	events := merge(answers)
 	slices.Reverse(events)
 	return events[:min(limit, len(events))]

@@ -47,7 +47,14 @@ func decodeReply(body []byte, rows any) (truncated bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	return received.Truncated || bounded.Truncated, json.Unmarshal(bounded.Rows, rows)
+	if err := json.Unmarshal(bounded.Rows, rows); err != nil {
+		return false, err
+	}
+
+	// Some values can be decoded, but not encoded again, such as a time with the offset +24:00. One of them would fail
+	// every response and page that lists it.
+	_, err = json.Marshal(rows)
+	return received.Truncated || bounded.Truncated, err
 }
 
 // boundRows copies a JSON array, up to the last row that is within the limits. It cleans each string, at any depth.

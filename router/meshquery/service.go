@@ -6,8 +6,7 @@
 //	topic := meshquery.Register(queries, "events", func(ctx context.Context, since Request) []Event { ... })
 //	answers, gaps := topic.Ask(ctx, Request{...})
 //
-// Commands call [Topic.Ask], which always sees the present. Pages, which poll, call [Topic.AskShared]. gaps.Line()
-// names the hosts that have not answered.
+// Nothing is cached, so [Topic.Ask] always sees the present. gaps.Line() names the hosts that have not answered.
 //
 // Any member may ask, so rows must contain no secret, and no WireGuard client's key or endpoint. An API route may ask
 // only for a caller who is root or a user of Docker: see api.Request.IsPrivileged, and [Topic.AskSelf] for the others.

@@ -22,8 +22,6 @@ const (
 	callTrips = 2
 	// maxRTT limits how far a slow or malicious host can extend the wait.
 	maxRTT = 2 * time.Second
-	// SharedFor is how long AskShared reuses the other hosts' answers, counted from the time of asking.
-	SharedFor = 3 * time.Second
 
 	// unknownCall begins the error of a release that lacks the RPC or the topic.
 	unknownCall = "unknown call"
@@ -43,16 +41,6 @@ type Topic[Args, Row any] struct {
 	service *Service
 	name    string
 	local   func(context.Context, Args) []Row
-
-	mu     sync.Mutex
-	shared map[string]*round[Row] // by encoded arguments
-}
-
-// round holds the other hosts' answers to one shared query, once done is closed.
-type round[Row any] struct {
-	done    chan struct{}
-	answers []Answer[Row]
-	gaps    report.Gaps
 }
 
 // Register adds a topic. It must be called before the router serves RPCs.
@@ -67,7 +55,7 @@ func Register[Args, Row any](s *Service, name string, local func(context.Context
 		}
 		return local(ctx, args), nil
 	}
-	return &Topic[Args, Row]{service: s, name: name, local: local, shared: map[string]*round[Row]{}}
+	return &Topic[Args, Row]{service: s, name: name, local: local}
 }
 
 // Ask asks all hosts in parallel. The first answer is this host's, which is neither bounded nor cleaned, and the others
@@ -78,39 +66,10 @@ func (t *Topic[Args, Row]) Ask(ctx context.Context, args Args) ([]Answer[Row], r
 
 // AskEach is like Ask, with other arguments for each host, such as a cursor. It calls argsFor concurrently.
 func (t *Topic[Args, Row]) AskEach(ctx context.Context, argsFor func(peer.ID) Args) ([]Answer[Row], report.Gaps) {
-	return t.withOwn(ctx, argsFor(t.service.state.Mesh().Self), func() ([]Answer[Row], report.Gaps) {
-		return t.askOthers(ctx, argsFor)
-	})
-}
-
-// AskShared is like Ask, but callers with equal arguments share the other hosts' answers for SharedFor. So any number
-// of open pages costs those hosts no more than one. This host's answer is always current.
-func (t *Topic[Args, Row]) AskShared(ctx context.Context, args Args) ([]Answer[Row], report.Gaps) {
-	encoded, _ := json.Marshal(args) // askHost reports a failure
-	key := string(encoded)
-
-	t.mu.Lock()
-	current, isUnderWay := t.shared[key]
-	if !isUnderWay {
-		current = &round[Row]{done: make(chan struct{})}
-		t.shared[key] = current
-		time.AfterFunc(SharedFor, func() {
-			t.mu.Lock()
-			defer t.mu.Unlock()
-			delete(t.shared, key)
-		})
-	}
-	t.mu.Unlock()
-
-	return t.withOwn(ctx, args, func() ([]Answer[Row], report.Gaps) {
-		if !isUnderWay {
-			// The round continues if its first caller gives up, because others may be waiting for it.
-			current.answers, current.gaps = t.askOthers(context.WithoutCancel(ctx), func(peer.ID) Args { return args })
-			close(current.done)
-		}
-		<-current.done
-		return current.answers, current.gaps
-	})
+	own := make(chan Answer[Row], 1)
+	go func() { own <- t.AskSelf(ctx, argsFor(t.service.state.Mesh().Self)) }()
+	answers, gaps := t.askOthers(ctx, argsFor)
+	return append([]Answer[Row]{<-own}, answers...), gaps
 }
 
 // AskSelf returns only this host's answer, for callers who may not see the others'.
@@ -130,16 +89,6 @@ func (t *Topic[Args, Row]) Withheld() (gaps report.Gaps) {
 		gaps = append(gaps, report.Gap{HostID: h.ID.String(), Host: nameOf(h), Reason: report.GapNeedsRoot})
 	}
 	return gaps
-}
-
-// withOwn computes this host's answer while it waits for the others, and puts it before them.
-func (t *Topic[Args, Row]) withOwn(
-	ctx context.Context, args Args, others func() ([]Answer[Row], report.Gaps),
-) ([]Answer[Row], report.Gaps) {
-	own := make(chan Answer[Row], 1)
-	go func() { own <- t.AskSelf(ctx, args) }()
-	answers, gaps := others()
-	return append([]Answer[Row]{<-own}, answers...), slices.Clone(gaps)
 }
 
 func (t *Topic[Args, Row]) askOthers(

@@ -156,38 +156,14 @@ func TestWaitWithHundredSimulatedHosts(t *testing.T) {
 	}
 }
 
-func TestPagesShareAnswersAndCommandsDoNot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := simulate(2)
-		m.rtt = 10 * time.Millisecond
-		// The first page is closed while it waits.
-		closed, cancel := context.WithCancel(t.Context())
-		cancel()
-		m.topic.AskShared(closed, "x")
-		var pages sync.WaitGroup
-		for range 9 {
-			pages.Go(func() { m.topic.AskShared(t.Context(), "x") })
+func TestRowsMustBeEncodable(t *testing.T) {
+	for offset, wantErr := range map[string]bool{"+23:00": false, "+24:00": true} {
+		var rows []time.Time
+		_, err := decodeReply([]byte(`{"rows":["2027-01-01T00:00:00`+offset+`"]}`), &rows)
+		if (err != nil) != wantErr {
+			t.Errorf("a time with the offset %s gives the error %v", offset, err)
 		}
-		pages.Wait()
-
-		m.version.Add(1)
-		check := func(who string, answers []Answer[testRow], other string, calls int32) {
-			t.Helper()
-			if got := texts(answers); len(got) != 2 || got[1] != other || m.calls.Load() != calls {
-				t.Errorf("%s got %q after %d calls, want %q after %d", who, got, m.calls.Load(), other, calls)
-			}
-		}
-		answers, _ := m.topic.AskShared(t.Context(), "x")
-		check("a page", answers, "host1: host1 x 0", 1)
-		answers, _ = m.topic.Ask(t.Context(), "x")
-		check("a command", answers, "host1: host1 x 1", 2)
-		answers, _ = m.topic.AskShared(t.Context(), "y")
-		check("another query", answers, "host1: host1 y 1", 3)
-
-		synctest.Sleep(SharedFor)
-		answers, _ = m.topic.AskShared(t.Context(), "x")
-		check("a later page", answers, "host1: host1 x 1", 4)
-	})
+	}
 }
 
 func TestCallerIsPaced(t *testing.T) {
