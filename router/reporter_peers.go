@@ -121,11 +121,17 @@ func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 	networks := r.networks.Registry()
 	// argument names a host in a command: by its nickname if that is unambiguous, and else by its ID.
 	argument := r.space.Arguments(st)
+	justJoined := map[peer.ID]bool{}
+	for _, arrival := range r.mesh.Arrivals(time.Now().Add(-connectGrace)) {
+		// A member without a time is one that this host has never heard from.
+		justJoined[arrival.ID] = !arrival.At.IsZero()
+	}
+
 	for i := range peers {
 		member := &peers[i]
 		id, _ := peer.ParseID(member.ID) // peerReport has formatted it
 		h, _ := st.Host(id)
-		member.Version = h.Record.Release()
+		member.Version, member.JustJoined = h.Record.Release(), justJoined[id]
 		member.Ambiguous = member.Nickname != "" && argument(id) != member.Nickname
 		for _, n := range networks[id] {
 			member.Networks = append(member.Networks, report.Network{Name: n.Name, Subnet: n.Subnet})

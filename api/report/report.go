@@ -110,8 +110,6 @@ type Router struct {
 
 	// JustStarted means that the router has not yet had the time to reach all hosts. It is only for the web UI.
 	JustStarted bool `json:"-"`
-	// JustJoined holds the IDs of the new members that it has not yet had the time to reach, also for the web UI.
-	JustJoined []string `json:"-"`
 
 	// WaitsForPrivate means that the host has not joined, and that all addresses that it waits for are private.
 	WaitsForPrivate bool `json:"WaitsForPrivate,omitempty"`
@@ -223,6 +221,9 @@ type Peer struct {
 	RouterDown  bool     `json:"RouterDown,omitempty"` // its tunnel answers, but its router has not for about 30 s
 	Established bool     `json:"Established"`          // the tunnel from here has a live session
 	Error       string   `json:"Error,omitempty"`      // why no tunnel is possible, although the host is up
+
+	// JustJoined means that the router has not yet had the time to reach this new member. It is only for the web UI.
+	JustJoined bool `json:"-"`
 
 	Version string `json:"Version,omitempty"` // of weft
 	// Ambiguous means that commands need its ID, because another host has its nickname or a shell would misread it.

@@ -12,15 +12,14 @@ const connecting = "connecting"
 // isAwaited reports whether the router has just started or a host has just joined, and there is no sign that the host
 // is down.
 func isAwaited(router report.Router, p report.Peer) bool {
-	isNew := router.JustStarted || slices.Contains(router.JustJoined, p.ID)
+	isNew := router.JustStarted || p.JustJoined
 	return isNew && p.Error == "" && (p.State == report.PeerUnseen || p.State == report.PeerAlive)
 }
 
 // withAwaitedUnknown returns a report in which the containers of awaited hosts are not unreachable. Their health is
 // unknown until their host has a tunnel.
 func withAwaitedUnknown(rep report.Report) report.Report {
-	anyNew := rep.Router.JustStarted || len(rep.Router.JustJoined) > 0
-	if rep.DNS == nil || !anyNew {
+	if rep.DNS == nil {
 		return rep
 	}
 

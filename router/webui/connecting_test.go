@@ -49,7 +49,7 @@ func TestJoiningHostIsNoOutage(t *testing.T) {
 		"another host joins": {report.PeerAlive, 0, outage},
 	} {
 		r := justStarted(tt.state)
-		r.Router.JustStarted, r.Router.JustJoined = false, []string{r.Router.Peers[tt.joined].ID}
+		r.Router.JustStarted, r.Router.Peers[tt.joined].JustJoined = false, true
 		if got := viewModelOf(r).Outage; got != tt.want {
 			t.Errorf("%s: the outage is %q, want %q", name, got, tt.want)
 		}

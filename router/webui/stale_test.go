@@ -59,7 +59,8 @@ func TestOneSlowReportCausesNoPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reports := 0
 		suspendedOnce := func() report.Report {
-			if reports++; reports == 2 {
+			reports++
+			if reports == 2 {
 				time.Sleep(20 * time.Second)
 			}
 			return report.Report{}

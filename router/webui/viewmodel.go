@@ -174,6 +174,8 @@ func (m *viewModel) addHosts(rep report.Report) {
 		if h.Way == connecting {
 			h.State = connecting
 		}
+		// A snapshot omits this field, so no patch may have it.
+		h.Peer.JustJoined = false
 		m.Hosts[member.ID] = h
 	}
 }
