@@ -38,7 +38,8 @@ func (gaps Gaps) Line() string {
 			}
 		}
 		if hosts != nil {
-			groups = append(groups, abridge.List(hosts, maxNamed, " and ")+" ("+strings.ReplaceAll(reason, "-", " ")+")")
+			names := abridge.List(hosts, maxNamed, " and ")
+			groups = append(groups, names+" ("+strings.ReplaceAll(reason, "-", " ")+")")
 		}
 	}
 
