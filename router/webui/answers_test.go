@@ -69,7 +69,7 @@ func TestOtherHostsAnswers(t *testing.T) {
 	rep, a := answered(markup)
 	atEachWidth(t, rep, func(t *testing.T, ctx context.Context, r *router) {
 		r.answers.Store(a)
-		browser.Await(t, ctx, `document.querySelector("#summary").innerText.includes(" 7 containers (5 running)")`)
+		browser.Await(t, ctx, `document.querySelector("#summary").innerText.includes(" 7 containers (5\u00a0running)")`)
 		browser.Await(t, ctx, `[...document.querySelectorAll("#hosts [data-title=Containers]")]
 			.map((cell) => cell.textContent).join() === "1,3,1"`)
 

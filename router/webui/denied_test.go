@@ -39,3 +39,17 @@ func TestDeniedTab(t *testing.T) {
 	r.report.Store(&without)
 	browser.Await(t, ctx, `document.querySelector("#tabs .denied b").innerText === "0"`)
 }
+
+// The page of a user without access to Docker does not suggest that the mesh has no denials, ports or events.
+func TestOtherUsersPageNamesItsScope(t *testing.T) {
+	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
+	r := newRouter(t, generated(3, 3, 0))
+	r.run(t)
+	defer func() { r.stop() }()
+
+	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr), chromedp.Click("#tabs .denied"))
+	// The browser runs as the router's user, so the updates are changed into those of another.
+	run(t, ctx, `const parse = JSON.parse; JSON.parse = (text) => ({ ...parse(text), Privileged: false })`)
+	browser.Await(t, ctx, `/Only the denials of ber-01.*target's host/.test(document.body.innerText)`)
+	browser.Await(t, ctx, `!document.querySelector("#tabs .ports, #tabs .events")`)
+}

@@ -229,8 +229,9 @@ func (m *viewModel) setNetworks(networks []report.NetworkUsage) {
 
 // hasFailedService reports whether a service has no healthy replica, and one that is not merely starting or stopping.
 func hasFailedService(rep report.Report) bool {
+	inGrace := func(e report.DNSEntry) bool { return e.InGrace }
 	rep.DNS = new(*rep.DNS)
-	rep.DNS.Entries = slices.DeleteFunc(slices.Clone(rep.DNS.Entries), func(e report.DNSEntry) bool { return e.InGrace })
+	rep.DNS.Entries = slices.DeleteFunc(slices.Clone(rep.DNS.Entries), inGrace)
 	return report.DescribeUnhealthy(report.Services(rep, report.ServiceFilter{MainOnly: true})) != ""
 }
 

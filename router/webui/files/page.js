@@ -290,7 +290,7 @@ function header() {
   if (document.title !== "weft on " + self) document.title = "weft on " + self;
   const sum = (key) => rate(all.hosts.reduce((n, h) => n + h[key], 0)) || "0\u00a0kbit/s";
   const running = all.containers.filter((c) => c.runs).length;
-  const containers = count(all.containers.length, "container") + (running < all.containers.length ? ` (${running} running)` : "");
+  const containers = count(all.containers.length, "container") + (running < all.containers.length ? ` (${running}\u00a0running)` : "");
   text(at("summary"), `${count(all.hosts.length, "host")}, ${containers}, ${sum("in")} in, ${sum("out")} out`);
   const targets = (picture.Targets ?? []).map((t) => `${t.Endpoint}: ${t.Error || t.State}`);
   const notices = [...(picture.Waiting ?? []).map((w) => "Waiting " + w), ...targets, ...(picture.Notices ?? [])];
