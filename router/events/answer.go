@@ -19,7 +19,7 @@ type query struct {
 	// Position is from an earlier answer, and selects the events since then. Without it, MaxAge selects them.
 	Position string        `json:"position,omitempty"`
 	MaxAge   time.Duration `json:"max_age_ns"`
-	// Limit, if positive, asks for a short list. It may have twice that many events.
+	// Limit, if positive, asks for a short list. It may have that many events of each group.
 	Limit int `json:"limit,omitempty"`
 }
 

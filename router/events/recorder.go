@@ -1,6 +1,7 @@
 package events
 
 import (
+	"cmp"
 	"crypto/rand"
 	"log/slog"
 	"path/filepath"
@@ -16,8 +17,8 @@ import (
 const (
 	// maxEvents is the number of events at which the history is thinned. It fits into one answer.
 	maxEvents = 2000
-	// Thinning keeps this many events about containers, and as many others.
-	keptPerGroup = 750
+	// Thinning keeps this many events of each group.
+	keptPerGroup = 600
 	// Of those, one name gets only this many, so that a crash loop does not displace the rest.
 	keptPerName = 50
 	// maxText limits each text of an event, in bytes.
@@ -106,18 +107,37 @@ func (r *Recorder) thinIfFullLocked() {
 	}
 }
 
-// thin returns a copy with the latest entries. Those about containers are counted separately, so that no number of
-// jobs displaces a change of rules or the failure of a host.
+// A group is a kind of events that thinning counts separately, so that no number of short jobs displaces the events of
+// another container, a change of rules or the failure of a host.
+type group int
+
+const (
+	aboutMesh group = iota
+	aboutContainer
+	aboutRemovedContainer
+)
+
+// thin returns a copy with the latest entries of each group and name.
 func thin(entries []entry, perGroup, perName int) (kept []entry) {
 	type nameInGroup struct {
-		isContainer bool
-		name        string
+		group group
+		name  string
 	}
-	byGroup, byName := map[bool]int{}, map[nameInGroup]int{}
+	byGroup, byName := map[group]int{}, map[nameInGroup]int{}
+	latestCode := map[string]string{} // by container name
+
 	for _, e := range slices.Backward(entries) {
-		key := nameInGroup{strings.HasPrefix(e.Code, "container-"), e.Name}
-		if byGroup[key.isContainer] < perGroup && byName[key] < perName {
-			byGroup[key.isContainer]++
+		key := nameInGroup{aboutMesh, e.Name}
+		if strings.HasPrefix(e.Code, "container-") {
+			latestCode[e.Name] = cmp.Or(latestCode[e.Name], e.Code)
+			key.group = aboutContainer
+			if latestCode[e.Name] == event.ContainerRemove {
+				key.group = aboutRemovedContainer
+			}
+		}
+
+		if byGroup[key.group] < perGroup && byName[key] < perName {
+			byGroup[key.group]++
 			byName[key]++
 			kept = append(kept, e)
 		}

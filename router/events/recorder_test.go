@@ -154,6 +154,19 @@ func TestLoopsDisplaceLittle(t *testing.T) {
 		t.Error("a crash loop has displaced another container, or its own latest events")
 	}
 
+	// Compose removes a container to recreate it.
+	r.Record(event.Of(event.ContainerRemove, "db", ""))
+	record(t, r, "db")
+	for i := range maxEvents {
+		for _, code := range []string{event.ContainerStart, event.ContainerStop, event.ContainerRemove} {
+			r.Record(event.Of(code, fmt.Sprint("removed", i), ""))
+		}
+	}
+	record(t, r)
+	if !has(event.ContainerRemove, "db") || !has(event.ContainerStart, fmt.Sprint("removed", maxEvents-1)) {
+		t.Error("removed jobs have displaced another container, or their own latest events")
+	}
+
 	for i := range 2 * maxEvents {
 		r.Record(event.Of(event.ContainerStart, fmt.Sprint("job", i), strings.Repeat("x", 5000)))
 	}
