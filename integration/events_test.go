@@ -57,10 +57,18 @@ func TestEvents(t *testing.T) {
 		t.Error(err)
 	}
 
+	sh(t, hs[1], "cp /var/lib/weft/events.jsonl /run/earlier")
 	do(t, hs[1], "reset")
 	expect("host-leave")
 	if _, _, err := hs[1].Run("test", "-e", "/var/lib/weft/events.jsonl"); err == nil {
 		t.Error("the reset has left the events")
+	}
+
+	// The reset of a release without events leaves their file behind.
+	sh(t, hs[1], "mkdir -p -m 700 /var/lib/weft && cp /run/earlier /var/lib/weft/events.jsonl")
+	launchMesh(t, hs[1:])
+	if listed := do(t, hs[1], "events"); strings.Contains(listed, "laptop") {
+		t.Errorf("a new mesh lists the events of an earlier one:\n%s", listed)
 	}
 }
 
