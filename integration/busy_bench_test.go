@@ -23,6 +23,7 @@ type busyOperation struct {
 	usual int
 	// baseline is a further size, which the second row compares with the tenfold one. Zero means none.
 	baseline int
+	isNew    bool // the latest release lacks it
 
 	// Zero means busyRounds at the usual size, and as many at the tenfold size as at the usual one.
 	rounds, tenfoldRounds int
@@ -82,6 +83,9 @@ func (op busyOperation) run(t *testing.T) string {
 		return s
 	}
 	addPair := func(size, rounds int) busyPair {
+		if op.isNew {
+			return busyPair{current: add("", size, rounds)}
+		}
 		return busyPair{add("", size, rounds), add(released(t, latestRelease), size, rounds)}
 	}
 
@@ -142,11 +146,11 @@ func (op busyOperation) measure(t *testing.T, sites []*busySite) {
 	}
 }
 
-// busyPair is both builds at one size.
+// busyPair is both builds at one size. release is nil for a new operation.
 type busyPair struct{ current, release *busySite }
 
 func (p busyPair) toRelease(row int) string {
-	if slices.Contains(p.release.results[row], 0) {
+	if p.release == nil || slices.Contains(p.release.results[row], 0) {
 		return "–"
 	}
 	return fmt.Sprintf("%.2f", middleRatio(p.current.results[row], p.release.results[row]))

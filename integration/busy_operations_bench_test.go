@@ -125,6 +125,38 @@ var busyOperations = []busyOperation{
 		rounds:  3,
 		prepare: requestBesideProcesses,
 	},
+	{
+		name:    "containers",
+		rows:    []string{"`weft containers`, both routers, %d workloads", "The same, the command's CPU"},
+		usual:   30,
+		prepare: listContainers,
+	},
+	{
+		name:    "whois",
+		rows:    []string{"`GET /whois`, both routers, %d workloads"},
+		usual:   30,
+		isNew:   true,
+		prepare: askWhois,
+	},
+	{
+		name:    "events",
+		rows:    []string{"`weft events NAME`, both routers, %d events"},
+		usual:   190,
+		isNew:   true,
+		prepare: listEvents,
+	},
+	{
+		name:    "del",
+		rows:    []string{"CNI DEL, %d workloads"},
+		usual:   30,
+		prepare: deleteBesideWorkloads,
+	},
+	{
+		name:    "create",
+		rows:    []string{"`docker network create` and `rm`, %d networks"},
+		usual:   25,
+		prepare: createBesideNetworks,
+	},
 }
 
 // announceBesideOplog runs short jobs, and measures the longest time until another host resolves one.
@@ -327,13 +359,18 @@ func tailLog(t *testing.T, s *busySite) func() []float64 {
 	sh(t, h, fmt.Sprintf("yes '%s' | head -n %d >>/run/weft/router.log", line, s.size*1e6/(len(line)+1)))
 
 	return func() []float64 {
-		cmd := h.Command(t.Context(), weft, "logs", "--tail", "50")
-		out, err := cmd.Output()
-		if lines := strings.Count(string(out), "\n"); err != nil || lines != 50 {
-			t.Fatalf("weft logs printed %d lines: %v", lines, err)
-		}
-		return []float64{(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds() * 1000}
+		return []float64{commandMillis(t, h, 50, "logs", "--tail", "50")}
 	}
+}
+
+// commandMillis runs a weft command that must print a number of lines, and returns the command's own CPU time.
+func commandMillis(t *testing.T, h *netlab.Host, wantLines int, args ...string) float64 {
+	cmd := h.Command(t.Context(), weft, args...)
+	out, err := cmd.Output()
+	if lines := strings.Count(string(out), "\n"); err != nil || lines != wantLines {
+		t.Fatalf("weft %s printed %d lines, want %d: %v", args[0], lines, wantLines, err)
+	}
+	return (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds() * 1000
 }
 
 // runComposeService starts a container when all others of its project have just been created, as during
@@ -382,10 +419,7 @@ func attachBesideRules(t *testing.T, s *busySite) func() []float64 {
 // watchWebUI reads the stream from which the page gets its data.
 func watchWebUI(t *testing.T, s *busySite) func() []float64 {
 	h := s.launch(t)
-	addNamespaces(t, h, s.size)
-	for i := range s.size {
-		attachByCNI(t, h, i, map[string]any{"network": "weft", "name": fmt.Sprint("n", i)})
-	}
+	addWorkloads(t, h, s.size)
 
 	client := httpClientIn(t, h.Do)
 	watch := func() {
@@ -442,6 +476,91 @@ func requestBesideProcesses(t *testing.T, s *busySite) func() []float64 {
 	}
 }
 
+// listContainers lists the workloads of another host.
+func listContainers(t *testing.T, s *busySite) func() []float64 {
+	h, other := launchBesideWorkloads(t, s)
+	var command float64
+	list := func() { command = commandMillis(t, h, 1+s.size, "containers") }
+	perform := cpuMillis(t, list, routerPID(t, h), routerPID(t, other))
+
+	return func() []float64 {
+		routers := perform()
+		return []float64{routers[0] + routers[1], command}
+	}
+}
+
+// askWhois looks up a workload of another host.
+func askWhois(t *testing.T, s *busySite) func() []float64 {
+	h, other := launchBesideWorkloads(t, s)
+	path := "/whois?address=" + do(t, h, "dns-lookup", "n0")
+	ask := func() {
+		if err := apiOf(h)("GET", path, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return summed(cpuMillis(t, ask, routerPID(t, h), routerPID(t, other)))
+}
+
+// listEvents finds one event in another host's history, which is nearly full at the tenfold size.
+func listEvents(t *testing.T, s *busySite) func() []float64 {
+	h, other := s.launch(t), s.newHost(t, netlab.HostOptions{})
+	join(t, other, do(t, h, "token"))
+	do(t, other, "stop")
+	const line = `{"seq":&,"time":"%s","code":"container-start","name":"job&","detail":"10.32.0.7 on weft"}`
+	sh(t, other, fmt.Sprintf("seq %d | sed 's/.*/"+line+"/' >/var/lib/weft/events.jsonl",
+		s.size, time.Now().UTC().Format(time.RFC3339)))
+	do(t, other, "start")
+	says(t, h, time.Minute, []string{"events", "job1"}, "container-start")
+
+	list := func() { commandMillis(t, h, 1, "events", "job1") }
+	return summed(cpuMillis(t, list, routerPID(t, h), routerPID(t, other)))
+}
+
+// deleteBesideWorkloads makes the request of the CNI and Podman plugins.
+func deleteBesideWorkloads(t *testing.T, s *busySite) func() []float64 {
+	h := s.launch(t)
+	paths := addWorkloads(t, h, s.size+s.rounds)
+	deleteNext := func() {
+		if err := apiOf(h)("DELETE", paths[0], nil); err != nil {
+			t.Fatal(err)
+		}
+		paths = paths[1:]
+	}
+	return cpuMillis(t, deleteNext, routerPID(t, h))
+}
+
+func createBesideNetworks(t *testing.T, s *busySite) func() []float64 {
+	h := s.launchDocker(t)
+	addNetworks(t, h, s.size)
+	leavesBroken(h, "node", "node mode is off")
+
+	created := 0
+	createAndRemove := func() {
+		created++
+		name := fmt.Sprint("project", created)
+		createNetwork(t, h, name)
+		docker(t, h, "network", "rm", name)
+	}
+	return cpuMillis(t, createAndRemove, routerPID(t, h))
+}
+
+// launchBesideWorkloads launches a mesh of two hosts. The second has the site's number of workloads.
+func launchBesideWorkloads(t *testing.T, s *busySite) (h, other *netlab.Host) {
+	h, other = s.newHost(t, netlab.HostOptions{}), s.launch(t)
+	addWorkloads(t, other, s.size)
+	join(t, h, do(t, other, "token"))
+	says(t, h, time.Minute, []string{"dns-lookup", fmt.Sprint("n", s.size-1)}, "10.")
+	return h, other
+}
+
+// summed adds up the results for two processes.
+func summed(perform func() []float64) func() []float64 {
+	return func() []float64 {
+		millis := perform()
+		return []float64{millis[0] + millis[1]}
+	}
+}
+
 const (
 	loopbackAPI = "http://127.0.0.1:6784"
 	tenRequests = "for i in $(seq 10); do busybox wget -Y off -q -O /dev/null " + loopbackAPI + "/hosts; done"
@@ -478,6 +597,15 @@ func attachByCNI(t *testing.T, h *netlab.Host, namespace int, request map[string
 		t.Fatalf("%s: POST %s: %v", h.Name(), path, err)
 	}
 	return path
+}
+
+// addWorkloads attaches workloads named n0, n1 and so on to the network weft, and returns their API paths.
+func addWorkloads(t *testing.T, h *netlab.Host, n int) (paths []string) {
+	addNamespaces(t, h, n)
+	for i := range n {
+		paths = append(paths, attachByCNI(t, h, i, map[string]any{"network": "weft", "name": fmt.Sprint("n", i)}))
+	}
+	return paths
 }
 
 // addNetworks creates networks with one workload each. The workloads are named n0, n1 and so on.
