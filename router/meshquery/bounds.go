@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"encoding/json/jsontext"
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 
 	"weft/api/report"
@@ -24,16 +26,16 @@ func encodeReply(rows any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	bounded, err := boundRows(encoded)
-	if err != nil {
-		return nil, err
+
+	// The receiver applies all limits, so the sender only has to make the reply fit into a message.
+	bounded := reply{Rows: encoded}
+	if len(encoded) > maxAnswerBytes {
+		if bounded, err = boundRows(encoded); err != nil {
+			return nil, err
+		}
 	}
-	// Unlike json.Marshal, this does not escape "<", which would make the rows exceed their limit again.
-	var out bytes.Buffer
-	encoder := json.NewEncoder(&out)
-	encoder.SetEscapeHTML(false)
-	err = encoder.Encode(bounded)
-	return out.Bytes(), err
+	// An encoder would parse the rows again, and escape "<", which would make them exceed their limit.
+	return fmt.Appendf(nil, `{"rows":%s,"truncated":%t}`, bounded.Rows, bounded.Truncated), nil
 }
 
 // decodeReply stores another host's rows in the slice to which rows points. It trusts no limit that the host should
@@ -59,17 +61,16 @@ func decodeReply(body []byte, rows any) (truncated bool, err error) {
 
 // boundRows copies a JSON array, up to the last row that is within the limits. It cleans each string, at any depth.
 func boundRows(rows []byte) (reply, error) {
-	in := jsontext.NewDecoder(bytes.NewReader(rows))
+	// Unmarshal accepts duplicate names too, and the check is expensive.
+	in := jsontext.NewDecoder(bytes.NewBuffer(rows), jsontext.AllowDuplicateNames(true))
 	if first, err := in.ReadToken(); err != nil || (first.Kind() != '[' && first.Kind() != 'n') {
 		return reply{}, errors.New("the rows are not a list")
 	}
 
-	// The encoder writes each row as a value of its own, once that is complete, and ends it with a newline.
-	var kept [][]byte
-	var row bytes.Buffer
-	out := jsontext.NewEncoder(&row)
-	truncated := false
+	out := append(make([]byte, 0, min(len(rows), maxAnswerBytes)), '[')
+	endOfLastRow := len(out)
 	for tokens := 0; in.StackDepth() > 0; tokens++ {
+		start := in.InputOffset()
 		token, err := in.ReadToken()
 		if err != nil {
 			return reply{}, err
@@ -78,22 +79,29 @@ func boundRows(rows []byte) (reply, error) {
 			break
 		}
 
-		if token.Kind() == '"' {
-			token = jsontext.String(cleanText(token.String()))
-		}
-		if err := out.WriteToken(token); err != nil {
-			return reply{}, err
+		// The source begins with the comma or colon before the token.
+		source := rows[start:in.InputOffset()]
+		if token.Kind() == '"' && !isPlain(source) {
+			out = append(out, source[:bytes.IndexByte(source, '"')]...)
+			out, _ = jsontext.AppendQuote(out, cleanText(token.String())) // the decoder has rejected invalid UTF-8
+		} else {
+			out = append(out, source...)
 		}
 
-		if truncated = tokens >= maxAnswerTokens || out.OutputOffset() > maxAnswerBytes; truncated {
-			break
+		if tokens >= maxAnswerTokens || len(out) > maxAnswerBytes+len("[") {
+			return reply{Rows: append(out[:endOfLastRow], ']'), Truncated: true}, nil
 		}
-		if out.StackDepth() == 0 {
-			kept = append(kept, bytes.Clone(bytes.TrimSpace(row.Bytes())))
-			row.Reset()
+		if in.StackDepth() == 1 {
+			endOfLastRow = len(out)
 		}
 	}
-	return reply{Rows: []byte("[" + string(bytes.Join(kept, []byte(","))) + "]"), Truncated: truncated}, nil
+	return reply{Rows: append(out, ']')}, nil
+}
+
+// isPlain reports whether a JSON string is short, printable ASCII without escapes, and so needs no cleaning.
+func isPlain(source []byte) bool {
+	isSpecial := func(c byte) bool { return c < ' ' || c > '~' || c == '\\' }
+	return len(source) <= maxTextBytes && !slices.ContainsFunc(source, isSpecial)
 }
 
 // cleanText makes a string one short line without control characters.

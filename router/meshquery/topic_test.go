@@ -236,6 +236,14 @@ func TestTextStaysText(t *testing.T) {
 	if rows[0].Text != "a[2J b" || rows[0].List[0] != strings.Repeat("é", 254)+"…" {
 		t.Errorf("got %q", rows)
 	}
+
+	// JSON does not require an escape for these control characters, and allows white space between tokens.
+	body = `{"rows": [ { "list" : [ "a\"b" ,\t"c\x7f", "d\u202e", "` + strings.Repeat("x", 513) + `" ] } , {} ] }`
+	body = strings.NewReplacer(`\t`, "\t", `\x7f`, "\x7f", `\u202e`, "\u202e").Replace(body)
+	want := []string{`a"b`, "c", "d", strings.Repeat("x", 509) + "…"}
+	if _, err := decodeReply([]byte(body), &rows); err != nil || !slices.Equal(rows[0].List, want) {
+		t.Errorf("got %q, %v", rows, err)
+	}
 }
 
 func FuzzDecodeReply(f *testing.F) {
