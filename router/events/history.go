@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"weft/api"
@@ -129,7 +130,11 @@ func mentioning(events []report.Event, name string) ([]report.Event, error) {
 	if err != nil {
 		return nil, api.BadRequest("use the name of a container, service, client or host", "the name is not valid text")
 	}
+
+	name = strings.ToLower(name)
 	return slices.DeleteFunc(events, func(e report.Event) bool {
-		return !word.MatchString(" " + e.Host + " " + e.Name + " " + e.Detail + " ")
+		text := strings.ToLower(" " + e.Host + " " + e.Name + " " + e.Detail + " ")
+		// The search for a substring is much faster, and rules out most events.
+		return !strings.Contains(text, name) || !word.MatchString(text)
 	}), nil
 }
