@@ -18,10 +18,10 @@ func TestPick(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table := &Table{hosts: &hostList{}, nonDefaultEntries: 1, defaultSubnet: netip.PrefixFrom(netip.MustParseAddr("10.32.0.0"), 8)}
 		for range rapid.IntRange(1, 4).Draw(t, "hosts") {
-			table.hosts.list = append(table.hosts.list, hostState{HostState: HostState{
+			table.hosts.list = append(table.hosts.list, hostState{
 				Rank:   rapid.Uint16Range(0, 2).Draw(t, "rank"),
 				Hidden: rapid.IntRange(0, 3).Draw(t, "hidden") == 0,
-			}})
+			})
 		}
 		var es []entry
 		for range rapid.IntRange(2, 60).Draw(t, "entries") {
@@ -98,7 +98,7 @@ func TestPick(t *testing.T) {
 // Entries of the same rank are equally likely at each position in an answer, whether or not all of them fit.
 func TestPickIsFair(t *testing.T) {
 	const n, rounds = 40, 20000
-	table := &Table{hosts: &hostList{list: []hostState{{}, {HostState: HostState{Rank: 1}}}}}
+	table := &Table{hosts: &hostList{list: []hostState{{}, {Rank: 1}}}}
 	var es []entry
 	for i := range n {
 		es = append(es, entry{data: string(rune('A' + i)), host: uint16(i % 2)})

@@ -158,10 +158,10 @@ func TestClientAffinity(t *testing.T) {
 
 	serve := func(backends, standby string) {
 		s := Service{Addr: netip.MustParseAddr(testVIP), Affinity: true}
-		for _, name := range strings.Fields(backends) {
+		for name := range strings.FieldsSeq(backends) {
 			s.Backends = append(s.Backends, replicas[name])
 		}
-		for _, name := range strings.Fields(standby) {
+		for name := range strings.FieldsSeq(standby) {
 			s.Others, s.Standby = append(s.Others, replicas[name]), append(s.Standby, replicas[name])
 		}
 		h.setService(s)

@@ -97,7 +97,7 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 					return nil, fmt.Errorf("%w: %s%s", err, out, stderr)
 				}
 				var got []string
-				for _, f := range strings.Fields(out) {
+				for f := range strings.FieldsSeq(out) {
 					if _, err := netip.ParseAddr(f); err == nil {
 						got = append(got, f)
 					}

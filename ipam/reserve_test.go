@@ -10,7 +10,7 @@ import (
 )
 
 func prefixList(s string) (all []netip.Prefix) {
-	for _, p := range strings.Fields(s) {
+	for p := range strings.FieldsSeq(s) {
 		all = append(all, pfx(p))
 	}
 	return all

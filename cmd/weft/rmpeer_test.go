@@ -75,7 +75,7 @@ func TestRmpeer(t *testing.T) {
 		}
 
 		var got []string
-		for _, name := range strings.Fields(c.args) {
+		for name := range strings.FieldsSeq(c.args) {
 			if n := asked[name]; n > 0 {
 				got = append(got, fmt.Sprintf("%s:%d", name, n))
 			}

@@ -17,7 +17,7 @@ func networks(cidrs string) (out []Endpoint, err error) {
 	if cidrs == "bad" {
 		return nil, errors.New("bad it is")
 	}
-	for _, word := range strings.Fields(cidrs) {
+	for word := range strings.FieldsSeq(cidrs) {
 		e := Endpoint{Network: word}
 		if a, err := netip.ParseAddr(word); err == nil {
 			e = Endpoint{"fixed", a}

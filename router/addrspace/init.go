@@ -40,7 +40,7 @@ func ParseInit(text string) (Init, error) {
 	case mode == "seed" && hasValue:
 		// The names are resolved later, as the hosts join; see resolveSeeds.
 		var parsed Init
-		for _, name := range strings.Split(value, ",") {
+		for name := range strings.SplitSeq(value, ",") {
 			name = strings.TrimSpace(name)
 			if name == "" || slices.Contains(parsed.seedNames, name) {
 				return Init{}, fmt.Errorf("seed=%s: expected a list of distinct nicknames or peer IDs", value)

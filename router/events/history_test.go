@@ -161,7 +161,7 @@ func TestTimesFollowTheAskingHostsClock(t *testing.T) {
 func TestLatestIsNotFilledByACrashLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newTestMesh(t)
-		for _, name := range strings.Fields("old db loop loop loop loop loop loop") {
+		for name := range strings.FieldsSeq("old db loop loop loop loop loop loop") {
 			record(t, m.recorders[1], name)
 			time.Sleep(time.Hour)
 		}

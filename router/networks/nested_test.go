@@ -79,7 +79,7 @@ func TestHasNested(t *testing.T) {
 		"10.33.0.0/22 10.34.0.0/22 10.34.3.252/30":            true,
 	} {
 		var sorted []netip.Prefix
-		for _, p := range strings.Fields(subnets) {
+		for p := range strings.FieldsSeq(subnets) {
 			sorted = append(sorted, netip.MustParsePrefix(p))
 		}
 		if got := v.hasNested(sorted); got != want {

@@ -30,8 +30,8 @@ func answered(suffix string) (report.Report, *answers) {
 	a := new(answers)
 	a.Occupants = map[string][]report.Occupant{}
 	for _, w := range report.Workloads(rep) {
-		o := report.Occupant{Container: w.ID, Name: w.Name, Running: true}
-		o.Addresses = []netip.Prefix{netip.PrefixFrom(w.Addresses[0], 12)}
+		addresses := []netip.Prefix{netip.PrefixFrom(w.Addresses[0], 12)}
+		o := report.Occupant{Container: w.ID, Name: w.Name, Running: true, Addresses: addresses}
 		if w.HostID == other.ID {
 			o.Name, o.Access = "shop-search-1", &report.Access{Restricted: true, Rules: []string{"web:80" + suffix}}
 		}

@@ -18,8 +18,7 @@ func TestReplaceCommandSurvivesTheShell(t *testing.T) {
 		m := newModel(t)
 		network := directory.Network{Name: name, Subnet: prefix("10.33.4.0/22")}
 		m.state.Networks.ByName = directory.NewNetworks(prefix("10.32.0.0/12"), []directory.Network{network})
-		e := plannedClient{addrs: []netip.Prefix{prefix("10.33.4.9/22")}}
-		e.Name = "guest"
+		e := plannedClient{Name: "guest", addrs: []netip.Prefix{prefix("10.33.4.9/22")}}
 
 		_, hint, _ := strings.Cut(m.replaceHint(e), "a new file: ")
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", `weft() { printf '%s|' "$@" >&2; }; `+hint)

@@ -198,7 +198,7 @@ func (p *Proxy) Endpoints(ctx context.Context, cidrs string) ([]proxy.Endpoint, 
 	}
 
 	var out []proxy.Endpoint
-	for _, word := range strings.Fields(cmp.Or(cidrs, "net:default")) {
+	for word := range strings.FieldsSeq(cmp.Or(cidrs, "net:default")) {
 		arg, err := ipam.ParseAddrArg(word)
 		if err != nil {
 			return nil, fmt.Errorf("WEFT_CIDR: %w", err)

@@ -38,7 +38,7 @@ func stateOf(containers ...container) State {
 		if c.labels != "" {
 			t.List = c.origin.Tags()
 		}
-		for _, l := range strings.Fields(c.labels) {
+		for l := range strings.FieldsSeq(c.labels) {
 			t.List = append(t.List, "traefik."+l)
 		}
 		if c.labels != "-" {

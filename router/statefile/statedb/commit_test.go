@@ -88,7 +88,7 @@ func TestCommitOutcomeWhenSyncFails(t *testing.T) {
 			}
 
 			args := []string{"-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync,pwrite64"}
-			for _, i := range strings.Fields(c.inject) {
+			for i := range strings.FieldsSeq(c.inject) {
 				args = append(args, "-e", "inject="+i)
 			}
 			child := exec.CommandContext(t.Context(), "strace", append(args, os.Args[0])...)
