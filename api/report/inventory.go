@@ -74,9 +74,12 @@ func (inv Inventory) Workloads() []Workload {
 		}
 	}
 
-	for _, w := range Workloads(r) {
-		if !inv.hasAllOf(w.HostID) && !answered[w.key()] {
-			all = append(all, w)
+	// The report adds nothing if every host has answered in full.
+	if slices.ContainsFunc(r.Router.Members(), func(host Peer) bool { return !inv.hasAllOf(host.ID) }) {
+		for _, w := range Workloads(r) {
+			if !inv.hasAllOf(w.HostID) && !answered[w.key()] {
+				all = append(all, w)
+			}
 		}
 	}
 
