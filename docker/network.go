@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -120,12 +121,29 @@ type NetworkConfig struct {
 }
 
 // NetworkConfigs returns the networks with that driver, or all networks if it is empty. Errors: ErrUnavailable.
-func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []NetworkConfig, err error) {
+func (c *Client) NetworkConfigs(ctx context.Context, driver string) ([]NetworkConfig, error) {
+	filters := make(client.Filters)
+	if driver != "" {
+		filters.Add("driver", driver)
+	}
+	return c.listNetworks(ctx, cmp.Or(driver, "Docker"), filters)
+}
+
+// NetworksNamed returns the networks that have one of these names. Errors: ErrUnavailable.
+func (c *Client) NetworksNamed(ctx context.Context, names []string) ([]NetworkConfig, error) {
+	// Docker compiles each pattern again for each network, so there is only one.
+	var quoted []string
+	for _, name := range names {
+		quoted = append(quoted, regexp.QuoteMeta(name))
+	}
+	return c.listNetworks(ctx, "Docker", make(client.Filters).Add("name", "^("+strings.Join(quoted, "|")+")$"))
+}
+
+// listNetworks returns the networks that pass the filters. owner describes them in an error.
+func (c *Client) listNetworks(
+	ctx context.Context, owner string, filters client.Filters,
+) (found []NetworkConfig, err error) {
 	err = c.callAPI(ctx, func(api *engine) error {
-		filters := make(client.Filters)
-		if driver != "" {
-			filters.Add("driver", driver)
-		}
 		all, err := api.NetworkList(ctx, client.NetworkListOptions{Filters: filters})
 
 		for _, n := range all.Items {
@@ -153,7 +171,7 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list the networks of %s: %w", cmp.Or(driver, "Docker"), err)
+		return nil, fmt.Errorf("list the networks of %s: %w", owner, err)
 	}
 	return found, nil
 }

@@ -129,15 +129,29 @@ func (m *Manager) addNetwork(s *setup, n networkRecord) {
 	}
 }
 
-// readSetup returns the setup of a Docker container. networks are the names of its networks, or prefixes of their IDs
-// if the user has given those. It does not block while the container starts.
+// readSetup returns the setup of a Docker container with these endpoints. It does not block while the container starts.
 func (m *Manager) readSetup(
-	ctx context.Context, labels map[string]string, networks []string, requested []docker.Binding,
+	ctx context.Context, labels map[string]string, endpoints []docker.Endpoint, requested []docker.Binding,
 ) (setup, error) {
-	all, err := m.opts.Docker.NetworkConfigs(ctx, "")
+	// A network's settings never change, so Docker need not repeat those that it has listed to this router. Only the ID
+	// proves that it is the same network.
 	s := setup{labels: labels}
+	hasSynced := m.driver.hasSynced.Load()
+	var unknown []string
+	for _, e := range endpoints {
+		if record := m.store.network(e.NetworkID); hasSynced && record.Name != "" {
+			m.addNetwork(&s, record)
+		} else {
+			unknown = append(unknown, e.Network)
+		}
+	}
+	if len(unknown)+len(requested) == 0 {
+		return s, nil
+	}
+
+	all, err := m.listNetworks(ctx, unknown)
 	var bridges []docker.NetworkConfig
-	for _, name := range networks {
+	for _, name := range unknown {
 		switch n := findNetwork(all, name); {
 		case n.Driver == Driver:
 			m.addNetwork(&s, m.store.network(n.ID).updatedFrom(n))
@@ -167,6 +181,16 @@ func (m *Manager) readSetup(
 		s.relayed = nil
 	}
 	return s, err
+}
+
+// listNetworks returns at least docker_gwbridge and the networks with these names, as far as they exist.
+func (m *Manager) listNetworks(ctx context.Context, names []string) ([]docker.NetworkConfig, error) {
+	found, err := m.opts.Docker.NetworksNamed(ctx, append(slices.Clip(names), gatewayBridge))
+	// The user may have given the prefix of an ID instead of a name.
+	if slices.ContainsFunc(names, func(name string) bool { return findNetwork(found, name).Name != name }) {
+		return m.opts.Docker.NetworkConfigs(ctx, "")
+	}
+	return found, err
 }
 
 // findNetwork returns the network with that name, or else with that prefix of its ID, or else the zero value.

@@ -6,7 +6,11 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"reflect"
+	"regexp"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"weft/api/report"
@@ -26,6 +30,7 @@ type bypassHost struct {
 	labels         map[string]string
 	networks       []string
 	gatewayOptions map[string]string
+	listed         atomic.Int64 // counts the networks in all lists
 }
 
 func newBypassHost(t *testing.T) *bypassHost {
@@ -77,6 +82,13 @@ func (h *bypassHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if strings.Contains(r.URL.RawQuery, Driver) {
 			all = all[:5]
 		}
+		var filters map[string]map[string]bool
+		_ = json.Unmarshal([]byte(r.FormValue("filters")), &filters) // there may be none
+		for pattern := range filters["name"] {
+			name := regexp.MustCompile(pattern)
+			all = slices.DeleteFunc(all, func(n object) bool { return !name.MatchString(n["Name"].(string)) })
+		}
+		h.listed.Add(int64(len(all)))
 		answer = all
 	}
 
@@ -176,6 +188,48 @@ func TestBypassesAreRefused(t *testing.T) {
 				t.Errorf("%v, running: %t: the code is %s", tt, running, notices[0].Code)
 			}
 		}
+	}
+}
+
+// The setup is the same whether a network is found in the store, by its name, or by its ID in the whole list.
+func TestSetupListsOnlyUnknownNetworks(t *testing.T) {
+	h := newBypassHost(t)
+	h.gatewayOptions = map[string]string{bindingOption: "192.0.2.1"}
+	for _, tt := range []struct {
+		name, id, ports string
+		listed          int64
+	}{
+		{"shop", "db01", "", 0},
+		{"db", "02", "", 0},
+		{"ruled", "03", "", 0},
+		{"exit", "04", "", 0},
+		{"open-exit", "05", "80", 1},
+		{"local", "07", "80", 2},
+		{"lan", "09", "", 2},
+	} {
+		read := func(e docker.Endpoint, wantListed int64) setup {
+			h.listed.Store(0)
+			s, err := h.readSetup(t.Context(), nil, []docker.Endpoint{e}, parseBindings(t, tt.ports))
+			if err != nil || h.listed.Load() != wantListed {
+				t.Errorf("%v: Docker has listed %d networks (%v), want %d", e, h.listed.Load(), err, wantListed)
+			}
+			return s
+		}
+
+		want := read(docker.Endpoint{Network: tt.id}, 11)
+		known := read(docker.Endpoint{Network: tt.name, NetworkID: tt.id}, tt.listed)
+		recreated := read(docker.Endpoint{Network: tt.name, NetworkID: "removed"}, 2)
+		if !reflect.DeepEqual(known, want) || !reflect.DeepEqual(recreated, want) {
+			t.Errorf("%s: got %+v by its ID and %+v by its name, want %+v", tt.name, known, recreated, want)
+		}
+	}
+
+	// The record of an earlier release lacks the network's label.
+	h.driver.hasSynced.Store(false)
+	h.store.with(func(tx *storeTx) { tx.networks["03"] = networkRecord{Name: "ruled"} })
+	s, err := h.readSetup(t.Context(), nil, []docker.Endpoint{{Network: "ruled", NetworkID: "03"}}, nil)
+	if s.ruledNetwork != "ruled" {
+		t.Errorf("before the first sync, got %+v (%v)", s, err)
 	}
 }
 

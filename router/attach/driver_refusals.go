@@ -111,12 +111,8 @@ func (d *DockerDriver) checkSetup(ctx context.Context, c docker.ServiceContainer
 		d.opts.PrepareGateway(ctx)
 	}
 
-	var networks []string
-	for _, e := range c.Endpoints {
-		networks = append(networks, e.Network)
-	}
 	// Only Docker's silence is an error.
-	s, _ := d.manager.readSetup(ctx, c.Labels, networks, ports)
+	s, _ := d.manager.readSetup(ctx, c.Labels, c.Endpoints, ports)
 	return d.refuseBypass(c, s)
 }
 

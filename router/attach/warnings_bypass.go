@@ -24,11 +24,11 @@ func (m *Manager) recordSetup(ctx context.Context, ctr docker.Container) {
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
 
-	var networks []string
+	var endpoints []docker.Endpoint
 	for _, n := range ctr.Networks {
-		networks = append(networks, n.Name)
+		endpoints = append(endpoints, docker.Endpoint{Network: n.Name, NetworkID: n.ID})
 	}
-	if s, err := m.readSetup(ctx, ctr.Labels, networks, ctr.Requested); err == nil {
+	if s, err := m.readSetup(ctx, ctr.Labels, endpoints, ctr.Requested); err == nil {
 		m.setups.Store(ctr.ID, s)
 	}
 }
