@@ -122,22 +122,35 @@ func CountIn(subnet netip.Prefix, blocks ...netip.Prefix) (n uint64) {
 
 // Subtract returns the fewest prefixes that cover the addresses of p outside holes, in order.
 func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
-	// Only the holes that lie inside p matter below.
-	var inside []netip.Prefix
+	var overlapping []netip.Prefix
 	for _, hole := range holes {
-		if Contains(hole, p) {
-			return nil
-		}
 		if hole.Overlaps(p) {
-			inside = append(inside, hole)
+			overlapping = append(overlapping, hole)
 		}
 	}
-	if len(inside) == 0 {
-		return []netip.Prefix{p}
+	return appendOutside(nil, p, overlapping)
+}
+
+// appendOutside appends the result of Subtract to rest. It reorders holes instead of copying them for each half.
+func appendOutside(rest []netip.Prefix, p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
+	// Only the holes that lie inside p matter below, so move those to the front.
+	inside := 0
+	for i, hole := range holes {
+		if !hole.Overlaps(p) {
+			continue
+		}
+		if Contains(hole, p) {
+			return rest
+		}
+		holes[inside], holes[i] = hole, holes[inside]
+		inside++
+	}
+	if inside == 0 {
+		return append(rest, p)
 	}
 
 	low, high := Halves(p)
-	return append(Subtract(low, inside), Subtract(high, inside)...)
+	return appendOutside(appendOutside(rest, low, holes[:inside]), high, holes[:inside])
 }
 
 // Halves splits p, which must have more than one address.
