@@ -64,7 +64,7 @@ func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 			Lost: []ipam.Allocation{{Container: "c", Addr: within}},
 		}, 1},
 	} {
-		names, _, changed := h.RecordsToPublish(wholeRange, wholeRange, tc.others, false)
+		names, _, changed := h.RecordsToPublish(wholeRange, wholeRange, tc.others, false, 0)
 		if !names[subnet] {
 			t.Errorf("%s, the subnet of %v is not announced: %v", tc.what, outside, names)
 		}
@@ -98,7 +98,8 @@ func TestUnnamedContainersAreCounted(t *testing.T) {
 		h.store.txData.attached[a.Key] = a
 	}
 
-	if names, _, _ := h.RecordsToPublish(wholeRange, wholeRange, ipam.UnusableAddrs{}, true); !names[payload.Unnamed(2)] {
+	names, _, _ := h.RecordsToPublish(wholeRange, wholeRange, ipam.UnusableAddrs{}, true, 0)
+	if !names[payload.Unnamed(2)] {
 		t.Errorf("two unnamed containers are not announced: %v", names)
 	}
 }

@@ -24,7 +24,7 @@ func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
 	wantKept("at first", 1)
 
 	taken := ipam.UnusableAddrs{Lost: []ipam.Allocation{{Container: key, Addr: addr}}}
-	h.RecordsToPublish(wholeRange, wholeRange, taken, false)
+	h.RecordsToPublish(wholeRange, wholeRange, taken, false, 0)
 	wantKept("after the takeover", 0)
 
 	err := h.DockerDriver().editNetworks(func(all map[string]networkRecord) error {
@@ -35,7 +35,7 @@ func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantKept("after a network was created", 0)
-	if _, _, changed := h.RecordsToPublish(wholeRange, wholeRange, taken, false); !changed {
+	if _, _, changed := h.RecordsToPublish(wholeRange, wholeRange, taken, false, 0); !changed {
 		t.Error("the new network's subnet is not announced")
 	}
 }

@@ -31,7 +31,7 @@ func TestOversizedSubnets(t *testing.T) {
 		t.Errorf("a large subnet inside the range: %v", err)
 	}
 
-	_, claims, _ := h.RecordsToPublish(wholeRange, wholeRange, ipam.UnusableAddrs{}, true)
+	_, claims, _ := h.RecordsToPublish(wholeRange, wholeRange, ipam.UnusableAddrs{}, true, 0)
 	if claims[pfx("192.168.1.1/2")] || !claims[pfx("20.0.0.1/7")] {
 		t.Errorf("claims %v, want only the usable addresses", claims)
 	}
