@@ -28,7 +28,7 @@ const upToDate Staleness = ""
 // state is stale. A contradiction is stored in the state file until both Confirm and Adopt have been called.
 const (
 	New      Staleness = "the state file is new"
-	Rebooted Staleness = "either a reboot, or the last router failed to start or met no peer"
+	Rebooted Staleness = "the host was rebooted, or its last router met no peer"
 	Away     Staleness = "the router was not running for a while"
 	Asleep   Staleness = "the router did not run for a while, as when a host is suspended"
 )
