@@ -54,8 +54,7 @@ type dialler struct {
 func (d *dialler) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	tick := time.NewTicker(redialTick)
-	defer tick.Stop()
+	tick := wait.Every(ctx, redialTick)
 
 	// Each kind of dial has its own limit, so that slow dials of one kind cannot hold up the others.
 	startTarget := newStarter(&wg, maxTargets+listFetchSlots)
@@ -79,7 +78,7 @@ func (d *dialler) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-d.wake:
-		case <-tick.C:
+		case <-tick:
 			d.onTick(ctx, startViaTunnel)
 		}
 	}

@@ -65,7 +65,8 @@ func (s *syncer) syncLoop(ctx context.Context) {
 			s.scheduleRepair(ctx, &wg, mismatch)
 		case <-tick.C:
 			// The jitter keeps the hosts from sending in step.
-			tick.Reset(rootInterval*3/4 + rand.N(rootInterval/2) + s.overloadDelay(overload.AntiEntropy))
+			delay := rootInterval*3/4 + rand.N(rootInterval/2) + s.overloadDelay(overload.AntiEntropy)
+			tick.Reset(wait.OffPeak(delay))
 
 			root := s.logs.rootHash()
 			if root != lastRoot {

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 )
 
 const (
@@ -33,7 +34,7 @@ const (
 // busy, GOMAXPROCS is procs. Run also reports the lateness of its timer to package overload. A process must call it
 // only once at a time.
 func Run(ctx context.Context, procs int) {
-	tick := time.NewTicker(sampleInterval)
+	tick := time.NewTimer(sampleInterval)
 	defer tick.Stop()
 	defer configureRuntime(procs, busySlack)
 
@@ -60,8 +61,10 @@ func Run(ctx context.Context, procs int) {
 			configureRuntime(1, idleSlack)
 			// That collection counts as neither load nor lateness.
 			usage = loadMeter{sampledAt: time.Now(), cpuTime: cpuTime()}
-			tick.Reset(sampleInterval)
 		}
+
+		// At a whole second, the timer would also wait for the process's own loops, which is no sign of overload.
+		tick.Reset(wait.OffPeak(sampleInterval))
 	}
 }
 

@@ -34,9 +34,6 @@ func (b *Broadcast) Wake() {
 
 // Until checks the condition immediately, after every Wake and every second, until it holds or ctx is done.
 func (b *Broadcast) Until(ctx context.Context, try func() (done bool)) error {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-
 	for ctx.Err() == nil {
 		// The channel is taken before the check, so that a Wake during the check is not lost.
 		again := b.Next()
@@ -46,7 +43,7 @@ func (b *Broadcast) Until(ctx context.Context, try func() (done bool)) error {
 		select {
 		case <-ctx.Done():
 		case <-again:
-		case <-tick.C:
+		case <-time.After(UntilTick(time.Second)):
 		}
 	}
 	return context.Cause(ctx)

@@ -28,13 +28,13 @@ func Remind[T any](d time.Duration, target *T, do func(*T)) {
 	})
 }
 
-// Poll yields the time immediately, even if ctx is already done, and then once per interval until ctx is done. Like
-// a [time.Ticker], it skips the ticks that a slow loop body has missed.
+// Poll yields the time immediately, even if ctx is already done, and then once per interval until ctx is done. Its
+// ticks are those of [Every], so it skips the ones that a slow loop body has missed.
 func Poll(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	return ticks(ctx, interval, true)
 }
 
-// Ticks is like [Poll], but yields for the first time after one interval.
+// Ticks is like [Poll], but yields for the first time at the first tick.
 func Ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	return ticks(ctx, interval, false)
 }
@@ -42,8 +42,9 @@ func Ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 // ticks implements Poll and Ticks. If immediately is set, it yields once before the first tick.
 func ticks(ctx context.Context, interval time.Duration, immediately bool) iter.Seq[time.Time] {
 	return func(yield func(time.Time) bool) {
-		tick := time.NewTicker(interval)
-		defer tick.Stop()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		tick := Every(ctx, interval)
 
 		if immediately && !yield(time.Now()) {
 			return
@@ -52,8 +53,8 @@ func ticks(ctx context.Context, interval time.Duration, immediately bool) iter.S
 			select {
 			case <-ctx.Done():
 				return
-			case now := <-tick.C:
-				if !yield(now) {
+			case <-tick:
+				if !yield(time.Now()) {
 					return
 				}
 			}

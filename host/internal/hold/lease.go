@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/internal/wait"
 )
 
 const (
@@ -72,13 +73,8 @@ func (l *Lease) start(options ...nftables.ConnOption) (err error) {
 	if err := l.installLocked(); err != nil {
 		return errors.Join(err, l.nftSocket.Close())
 	}
-	l.renewalTimer = time.AfterFunc(untilRenewal(), l.renewOrRepair)
+	l.renewalTimer = time.AfterFunc(wait.UntilTick(renewalInterval), l.renewOrRepair)
 	return nil
-}
-
-// untilRenewal aligns the renewals of all leases, so that an idle router wakes once for all of them.
-func untilRenewal() time.Duration {
-	return renewalInterval - time.Duration(time.Now().UnixNano())%renewalInterval
 }
 
 // installLocked writes the table, its sets and its rules in one transaction, and then renews the lease, without which
@@ -155,7 +151,7 @@ func (l *Lease) renewOrRepair() {
 		l.log.Warn("cannot renew the lease of the "+l.description+"; retrying", "err", err)
 	}
 	l.renewalFailing = err != nil
-	l.renewalTimer.Reset(untilRenewal())
+	l.renewalTimer.Reset(wait.UntilTick(renewalInterval))
 }
 
 // End stops the renewals. With keepRules, the rules stay active for one more timeout; without it, they are deleted. It
