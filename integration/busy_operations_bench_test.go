@@ -114,7 +114,7 @@ var busyOperations = []busyOperation{
 	},
 	{
 		name:    "sockets",
-		rows:    []string{"Ten loopback requests, %d TCP connections"},
+		rows:    []string{"Ten loopback requests, %d TCP connections", "The same on the UNIX socket"},
 		usual:   400,
 		prepare: requestBesideConnections,
 	},
@@ -156,6 +156,25 @@ var busyOperations = []busyOperation{
 		rows:    []string{"`docker network create` and `rm`, %d networks"},
 		usual:   25,
 		prepare: createBesideNetworks,
+	},
+	{
+		name:    "external",
+		rows:    []string{"2,000 queries for %d external names, router and dockerd", "The same on a bridge"},
+		usual:   10,
+		prepare: repeatExternalNames,
+	},
+	{
+		name:    "external-once",
+		rows:    []string{"%d external names, each asked once, router and dockerd", "The same on a bridge"},
+		usual:   500,
+		prepare: askNewExternalNames,
+	},
+	{
+		name:    "idle",
+		rows:    []string{"Idle, %d networks (wake-ups a second)", "The same, dockerd"},
+		usual:   5,
+		rounds:  3,
+		prepare: idleBesideNetworks,
 	},
 }
 
@@ -456,7 +475,31 @@ func requestBesideConnections(t *testing.T, s *busySite) func() []float64 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return cpuMillis(t, func() { sh(t, h, tenRequests) }, routerPID(t, h))
+
+	tenBy := func(network, addr string) func() []float64 {
+		client := &http.Client{Transport: &http.Transport{
+			DisableKeepAlives: true,
+			DialContext: func(context.Context, string, string) (conn net.Conn, err error) {
+				err = h.Do(func() (err error) {
+					conn, err = net.Dial(network, addr)
+					return err
+				})
+				return conn, err
+			},
+		}}
+		request := func() {
+			for range 10 {
+				if _, err := fetchAll(t.Context(), client, loopbackAPI+"/hosts"); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		return cpuMillis(t, request, routerPID(t, h))
+	}
+
+	onLoopback := tenBy("tcp", strings.TrimPrefix(loopbackAPI, "http://"))
+	onSocket := tenBy("unix", fmt.Sprintf("/proc/%d/root/run/weft/weft.sock", routerPID(t, h)))
+	return func() []float64 { return append(onLoopback(), onSocket()...) }
 }
 
 // requestBesideProcesses makes the router find the caller's process, whose groups decide whether it may read.

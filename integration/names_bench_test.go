@@ -44,13 +44,9 @@ func TestContainerDNSBench(t *testing.T) {
 		}
 	}
 
-	external := ""
-	for i := range 50 {
-		external += fmt.Sprint("site", i, ".example.com A\n")
-	}
-	if err := h.WriteFile("/run/queries-external", []byte(external), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	// The longer list has far more names than weft's cache holds, so each of its queries is for a new name.
+	sh(t, h, `seq -f 'site%g.example.com A' 50 >/run/queries-external
+		seq -f 'new%g.example.com A' 200000 >/run/queries-new`)
 
 	docker(t, h, "run", "-d", "--name", "bridge", "--network", "local", "busybox", "sleep", "1d")
 	docker(t, h, "run", "-d", "--name", "swarm", "--network", "swarm", "busybox", "sleep", "1d")
@@ -72,6 +68,8 @@ func TestContainerDNSBench(t *testing.T) {
 		{title: "bridge, external names", client: "bridge", names: "external"},
 		{title: "weft, external names", client: "weft", names: "external"},
 		{title: "weft and bridge, external names", client: "both", names: "external"},
+		{title: "bridge, new external names", client: "bridge", names: "new"},
+		{title: "weft, new external names", client: "weft", names: "new"},
 	}
 	for round := range rounds {
 		for i := range setups {
@@ -84,12 +82,16 @@ func TestContainerDNSBench(t *testing.T) {
 		slices.Sort(s.rates)
 	}
 	bridge, overlay := setups[0].rates[rounds/2], setups[1].rates[rounds/2]
-	externalOnBridge := setups[5].rates[rounds/2]
+	onBridge := map[string]float64{"external": setups[5].rates[rounds/2], "new": setups[8].rates[rounds/2]}
 	for _, s := range setups {
 		median := s.rates[rounds/2]
-		if s.names == "external" {
+		if reference, isExternal := onBridge[s.names]; isExternal {
 			fmt.Printf("%-32s %7.0f queries/s (%.0f-%.0f), %.2f times the bridge's\n",
-				s.title, median, s.rates[0], s.rates[rounds-1], median/externalOnBridge)
+				s.title, median, s.rates[0], s.rates[rounds-1], median/reference)
+			isCached := s.client == "weft" && s.names == "external"
+			if testenv.ChecksTiming() && isCached && median < reference {
+				t.Errorf("%s: slower than Docker's resolver", s.title)
+			}
 			continue
 		}
 
