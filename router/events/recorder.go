@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/rand"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -98,6 +99,23 @@ func (r *Recorder) reversesLocked(e entry, codes []string) bool {
 		}
 	}
 	return false
+}
+
+// Unreversed returns the sorted names that have had an event with the code, and none with the code reversal since.
+func (r *Recorder) Unreversed(code, reversal string) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	names := map[string]bool{}
+	for _, e := range r.entries {
+		switch e.Code {
+		case code:
+			names[e.Name] = true
+		case reversal:
+			delete(names, e.Name)
+		}
+	}
+	return slices.Sorted(maps.Keys(names))
 }
 
 func (r *Recorder) thinIfFullLocked() {

@@ -1,6 +1,8 @@
 package outagelog
 
 import (
+	"slices"
+
 	"weft/internal/event"
 	"weft/mesh"
 )
@@ -18,7 +20,7 @@ func (l *Logger) recordBeginning(s subject, o *outage, host mesh.Host) {
 		}
 		change.Record(l.opts.Log)
 	case kindService:
-		l.recordService(event.ServiceLost, s, "no healthy replica")
+		l.recordService(event.ServiceLost, l.serviceOf(s), "no healthy replica")
 	}
 }
 
@@ -28,11 +30,21 @@ func (l *Logger) recordEnd(s subject, host mesh.Host) {
 	case kindHost: // the mesh reports this too, but may have done so before the failure was recorded
 		host.Record.Change(event.HostReturn).Record(l.opts.Log)
 	case kindService:
-		l.recordService(event.ServiceReturn, s, "")
+		l.recordService(event.ServiceReturn, l.serviceOf(s), "")
 	}
 }
 
-func (l *Logger) recordService(code string, s subject, detail string) {
-	name := l.serviceOf(s)
+// recordEarlierReturns records the return of services whose outages began under an earlier router, as before a reboot.
+func (l *Logger) recordEarlierReturns() {
+	l.lostEarlier = slices.DeleteFunc(l.lostEarlier, func(service string) bool {
+		isBack := slices.ContainsFunc(l.names.Find(service).Workloads(), isServing)
+		if isBack {
+			l.recordService(event.ServiceReturn, service, "")
+		}
+		return isBack
+	})
+}
+
+func (l *Logger) recordService(code, name, detail string) {
 	event.Change{Code: code, Name: name, Detail: detail, Subject: "service " + name}.Record(l.opts.Log)
 }

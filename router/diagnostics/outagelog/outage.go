@@ -219,7 +219,7 @@ func (l *Logger) judge(s, cause subject, host mesh.Host, replicas []directory.Wo
 	}
 
 	// The line about a failed host covers its replicas.
-	causeIsDown := isUnhealthy(replica) || (hostRuns && l.opts.Stopped(host.ID, cause.container))
+	causeIsDown := isUnhealthy(replica) || (hostRuns && l.opts.Stopped(host.ID, cause.container, s.name))
 	if s.kind == kindReplica {
 		return conditionOf(isServing(replica), causeIsDown)
 	}
