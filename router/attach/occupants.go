@@ -32,9 +32,7 @@ func (m *Manager) Occupants(ctx context.Context) (out []report.Occupant) {
 
 	m.store.with(func(tx *storeTx) {
 		for _, a := range tx.attached {
-			if a.Key != clientDNSKey {
-				out = append(out, m.occupantOf(tx, a, listed[a.Key]))
-			}
+			out = append(out, m.occupantOf(tx, a, listed[a.Key]))
 			delete(listed, a.Key)
 		}
 	})
@@ -69,7 +67,10 @@ func (m *Manager) Occupants(ctx context.Context) (out []report.Occupant) {
 // occupantOf describes an attachment. listed is Docker's view of its container, and may be zero.
 func (m *Manager) occupantOf(tx *storeTx, a *attachment, listed docker.ListedContainer) report.Occupant {
 	o := report.Occupant{Attachment: m.reportOf(tx, a), Unready: a.isUnready()}
-	if a.isWireGuardClient() {
+	switch {
+	case a.Key == clientDNSKey:
+		o.Container, o.Name = "weft:client-dns", "DNS server for its clients"
+	case a.isWireGuardClient():
 		o.Container = strings.TrimPrefix(a.Key, reservationPrefix)
 	}
 	// A container that exits before it has been inspected has no name in the store.

@@ -36,6 +36,7 @@ func TestOccupants(t *testing.T) {
 		listedContainer{id: dockerID("c6"), name: "frozen", state: "paused"},
 	)
 	want := []string{
+		"DNS server for its clients stopped 1 [] [(open)]",
 		"app restarting 1 [] [web:80 job]",
 		"client:laptop stopped 1 [] [(open)]",
 		"fresh stopped 0 [weft] [(open)]",
@@ -48,7 +49,7 @@ func TestOccupants(t *testing.T) {
 
 	h.engine.set()
 	h.store.with(func(tx *storeTx) { tx.dockerUp = false })
-	if got := describe(); len(got) != 2 || h.engine.asked() > 0 {
+	if got := describe(); len(got) != 3 || h.engine.asked() > 0 {
 		t.Errorf("without Docker, got %q after %d requests", got, h.engine.asked())
 	}
 }
