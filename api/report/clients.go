@@ -19,6 +19,9 @@ const (
 // ClientPrefix and a client's name form the container ID of its DNS records.
 const ClientPrefix = "client:"
 
+// ClientDNSKey is the key of the occupant that has the address at which a host's clients query its DNS server.
+const ClientDNSKey = "weft:client-dns"
+
 // OfClient reports whether a record is the name of a WireGuard client, on any host.
 func (e DNSEntry) OfClient() bool { return strings.HasPrefix(e.Container, ClientPrefix) }
 

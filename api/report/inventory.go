@@ -115,7 +115,8 @@ func (inv Inventory) addressesInUse() []usedAddr {
 	for host, occupants := range inv.Occupants {
 		for _, o := range occupants {
 			for _, p := range o.Addresses {
-				if !slices.Contains(o.Misplaced, p) {
+				// The clients' DNS address is on no network.
+				if !slices.Contains(o.Misplaced, p) && o.Container != ClientDNSKey {
 					all = append(all, usedAddr{hostAddr{host, p.Addr()}, p.Masked()})
 				}
 			}

@@ -69,7 +69,7 @@ func (m *Manager) occupantOf(tx *storeTx, a *attachment, listed docker.ListedCon
 	o := report.Occupant{Attachment: m.reportOf(tx, a), Unready: a.isUnready()}
 	switch {
 	case a.Key == clientDNSKey:
-		o.Container, o.Name = "weft:client-dns", "DNS server for its clients"
+		o.Container, o.Name = report.ClientDNSKey, "DNS server for its clients"
 	case a.isWireGuardClient():
 		o.Container = strings.TrimPrefix(a.Key, reservationPrefix)
 	}
