@@ -69,12 +69,14 @@ type subnetUse struct {
 	hosts map[string]bool // that have one of those addresses, by peer ID
 }
 
-// usesBySubnet groups the addresses that members use by their subnet.
-func (inv Inventory) usesBySubnet() map[netip.Prefix]subnetUse {
+// usesBySubnet groups the addresses that members use by their subnet. It omits those of a member that has the subnet
+// only for another network than this host does, as after a partition.
+func (inv Inventory) usesBySubnet(knownHere directory.Networks) map[netip.Prefix]subnetUse {
 	members := membersByID(inv.Report)
 	uses := map[netip.Prefix]subnetUse{}
 	for _, a := range inv.addressesInUse() {
-		if _, isMember := members[a.host]; !isMember || !a.subnet.IsValid() {
+		member, isMember := members[a.host]
+		if !isMember || !a.subnet.IsValid() || hasOnlyForOther(member.Networks, a.subnet, knownHere) {
 			continue
 		}
 		if _, known := uses[a.subnet]; !known {
@@ -86,6 +88,20 @@ func (inv Inventory) usesBySubnet() map[netip.Prefix]subnetUse {
 	return uses
 }
 
+// hasOnlyForOther reports whether some of a member's networks have a subnet, but this host knows it by another name.
+func hasOnlyForOther(networks []Network, subnet netip.Prefix, knownHere directory.Networks) (found bool) {
+	for _, n := range networks {
+		if n.Subnet != subnet {
+			continue
+		}
+		if !isSubnetOfOther(knownHere, n) {
+			return false
+		}
+		found = true
+	}
+	return found
+}
+
 // Networks is [Inventory.Networks] for a report alone.
 func Networks(r Report) []NetworkUsage { return Inventory{Report: r}.Networks() }
 
@@ -95,7 +111,7 @@ func (inv Inventory) Networks() []NetworkUsage {
 	r := inv.Report
 	knownHere := r.networkIndex()
 	members := sortedMembers(r)
-	useBySubnet := inv.usesBySubnet()
+	useBySubnet := inv.usesBySubnet(knownHere)
 
 	// There is a row for each network that this host knows, and for each subnet in which addresses are in use.
 	rows := map[Network]bool{}
