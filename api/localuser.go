@@ -130,6 +130,6 @@ func refuseUser(context.Context, *Request) (any, error) {
 	return nil, &Error{
 		HTTPStatus: http.StatusForbidden,
 		Msg:        "permission denied: only root and the users of Docker's socket may read the mesh's state",
-		HintText:   "use sudo; or, to show all local users the listings, run as root: weft set --http-all-users",
+		HintText:   "ask as root; or, to show the listings to all local users, run as root: weft set --http-all-users",
 	}
 }
