@@ -20,10 +20,10 @@ type Recovery struct {
 	tick            uint64                     // counts received entries, including repeated ones
 	deliveringSyncs map[uint64]int             // by epoch, the running syncs that have delivered new entries
 
-	partialPeers map[peer.ID]bool // peers that hold a partial epoch that this host lacks
-	mergePartial bool             // the next epoch must incorporate the partial epochs
-	confirmedAt  time.Time        // when a peer had sent everything it holds; zero: not yet
-	confirmFrom  time.Time        // messages received before this time may be stale
+	partialPeers map[peer.ID]uint64 // by peer, the partial epoch that it holds and this host lacks
+	mergePartial bool               // the next epoch must incorporate the partial epochs
+	confirmedAt  time.Time          // when a peer had sent everything it holds; zero: not yet
+	confirmFrom  time.Time          // messages received before this time may be stale
 
 	recoveryCount  int       // the number of epochs opened to recover entries
 	lastRecoveryAt time.Time // when the last of them was opened
@@ -253,9 +253,11 @@ func (r *Recovery) Reconfirm(now time.Time) {
 // hasAllOf reports whether this host has everything that a peer's digest shows of this host's own oplog. It also
 // records whether that peer holds a pending epoch that this host lacks.
 func (r *Recovery) hasAllOf(from peer.ID, theirs Holdings) bool {
-	// The root hashes were equal, but they omit partial epochs.
+	// Root hashes omit partial epochs. But they show that the peer has this host's open epoch, which has replaced all
+	// lower ones there. Hosts with equal roots swap no digests, so nothing else would show that.
 	if theirs.SameRoot {
-		return !r.partialPeers[from]
+		partial, found := r.partialPeers[from]
+		return !found || partial < r.openNumber
 	}
 
 	i := slices.IndexFunc(theirs.Digest, func(k Head) bool { return k.Author == r.replica.self })
@@ -266,7 +268,7 @@ func (r *Recovery) hasAllOf(from peer.ID, theirs Holdings) bool {
 	mark := theirs.Digest[i]
 	if mark.Pending != 0 && !r.findOwnEpoch(mark.Pending).holdsUpTo(mark.PendingCount) {
 		if len(r.partialPeers) < MaxAuthors {
-			r.partialPeers[from] = true
+			r.partialPeers[from] = mark.Pending
 		}
 		return false
 	}

@@ -59,6 +59,25 @@ func TestPartialEpochsAreAwaitedOrDropped(t *testing.T) {
 	}
 }
 
+// A peer holds the start of an epoch that this host has lost. Its root confirms the oplog once that epoch is replaced.
+func TestEqualRootsConfirmAfterPartialEpochIsReplaced(t *testing.T) {
+	own, author := opened(t)
+	holder, now := peer.ID{1}, time.Now()
+	lost := Head{Author: own.replica.self, Pending: own.openNumber + 1, PendingCount: 9}
+
+	own.Confirm(holder, Holdings{Digest: []Head{lost}}, now)
+	own.Confirm(holder, Holdings{SameRoot: true}, now)
+	if got := own.State(now); got != Unconfirmed {
+		t.Errorf("the state is %d while the peer holds part of a higher epoch", got)
+	}
+
+	reopen(t, own, author, nil)
+	own.Confirm(holder, Holdings{SameRoot: true}, now)
+	if got := own.State(now); got != Confirmed {
+		t.Errorf("the state is %d, although the peer has replaced that epoch", got)
+	}
+}
+
 // Gossip about an earlier epoch is no sign of a loss, and an oversized snapshot could never be merged.
 func TestRecoveryIgnoresUselessEntries(t *testing.T) {
 	own, author := opened(t)
