@@ -187,12 +187,13 @@ func (t *Target) compilePermits(to netip.Addr, last *compiledRules) *compiledRul
 
 // makePlan compiles the rules of the running containers. For each address, the first case that applies decides:
 //
-//	the container                             the address admits
-//	has no rules                              every source on its networks, even if it is audited
-//	has malformed rules                       no source
+//	the container                              the address admits
+//	has no rules                               every source on its networks, even if it is audited
+//	has malformed rules                        no source
+//	has rules that are unknown or lost         itself
 //	has inherited permits, and the same rules  itself, its rules' networks, their names on this host, and the
-//	                                          addresses on other hosts that the previous router admitted
-//	has rules, which are empty if unknown     itself, and its rules' networks and names
+//	                                           addresses on other hosts that the previous router admitted
+//	has rules                                  itself, and its rules' networks and names
 //
 // An address that needs too many permits gets none: see collectPermits.
 func makePlan(observed Observed, sources sourceResolver, local []attach.Workload) *plan {
@@ -263,7 +264,8 @@ func (p *plan) compileTarget(to netip.Addr, observed Observed, onThisHost access
 	unchanged := inherited.key == t.Key && inherited.Access == t.Access
 
 	var c *compiledRules
-	if found && unchanged {
+	// Without rules, as when they were lost, no name could justify a permit.
+	if found && unchanged && t.Rules != "" {
 		// Only this host's names are certain to be current, so the inherited permits replace the others.
 		t.rules = append(t.rules, p.remoteRules(p.self, inherited.permits)...)
 		t.resolveName = onThisHost
