@@ -18,27 +18,34 @@ func idleBesideNetworks(t *testing.T, s *busySite) func() []float64 {
 	const period = 10 * time.Second
 	awaitQuiet(t, period, pids...)
 
-	return func() (rates []float64) {
-		before := []float64{wakeUps(t, pids[0]), wakeUps(t, pids[1])}
+	return func() []float64 {
+		before := []map[int]uint64{wakeUps(t, pids[0]), wakeUps(t, pids[1])}
 		time.Sleep(period)
+
+		rates := make([]float64, len(pids))
 		for i, pid := range pids {
-			rates = append(rates, (wakeUps(t, pid)-before[i])/period.Seconds())
+			// A thread takes its count with it when it exits, so each is compared with itself.
+			for thread, count := range wakeUps(t, pid) {
+				rates[i] += float64(count-before[i][thread]) / period.Seconds()
+			}
 		}
 		return rates
 	}
 }
 
-// wakeUps returns how often the threads of a process have gone to sleep.
-func wakeUps(t *testing.T, pid int) (sum float64) {
+// wakeUps returns how often each thread of a process has gone to sleep, by its ID.
+func wakeUps(t *testing.T, pid int) map[int]uint64 {
 	threads, err := procfs.AllThreads(pid)
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	counts := map[int]uint64{}
 	for _, thread := range threads {
 		// A thread may have exited.
 		if status, err := thread.NewStatus(); err == nil {
-			sum += float64(status.VoluntaryCtxtSwitches)
+			counts[thread.PID] = status.VoluntaryCtxtSwitches
 		}
 	}
-	return sum
+	return counts
 }
