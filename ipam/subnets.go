@@ -3,6 +3,7 @@ package ipam
 import (
 	"net/netip"
 	"slices"
+	"sort"
 
 	"weft/internal/prefixes"
 )
@@ -12,17 +13,30 @@ import (
 func availableBlocks(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) (blocks []netip.Prefix) {
 	var narrower []netip.Prefix
 	for _, p := range inUse {
-		if isNarrower(p, subnet) && (len(narrower) == 0 || narrower[len(narrower)-1] != p) {
+		if isNarrower(p, subnet) {
 			narrower = append(narrower, p)
 		}
 	}
 
+	// A host with hundreds of networks has as many blocks, so each block meets only the subnets that overlap it.
+	narrower = prefixes.Outermost(narrower)
 	for _, p := range owned {
 		if q, ok := intersect(p, subnet); ok {
-			blocks = append(blocks, prefixes.Subtract(q, narrower)...)
+			blocks = append(blocks, prefixes.Subtract(q, overlapping(narrower, q))...)
 		}
 	}
 	return blocks
+}
+
+// overlapping returns those of some sorted, disjoint prefixes that overlap p.
+func overlapping(sorted []netip.Prefix, p netip.Prefix) []netip.Prefix {
+	reaches := func(i int) bool { return sorted[i].Overlaps(p) || p.Addr().Less(sorted[i].Addr()) }
+	first := sort.Search(len(sorted), reaches)
+	end := first
+	for end < len(sorted) && sorted[end].Overlaps(p) {
+		end++
+	}
+	return sorted[first:end]
 }
 
 // isNarrower reports whether p is a part of subnet, and not all of it.
