@@ -99,7 +99,8 @@ func (h *fakeHost) Listing() report.Report {
 	rep := report.Report{DNS: &h.mesh.dns, Networks: []report.Network{shop, blog}}
 	rep.Router.ID = idOf(h.number).String()
 	for i, m := range h.mesh.members {
-		endpoints := []string{fmt.Sprintf("192.0.2.%d:6783", i+1)}
+		// The second address is that of a NAT gateway, so it is on none of the host's interfaces.
+		endpoints := []string{fmt.Sprintf("192.0.2.%d:6783", i+1), fmt.Sprintf("198.18.0.%d:6783", i+1)}
 		rep.Router.Peers = append(rep.Router.Peers, report.Peer{ID: m.ID.String(), Nickname: m.Record.Nickname, Endpoints: endpoints})
 	}
 	for _, o := range h.occupants {
@@ -322,6 +323,8 @@ func TestWhois(t *testing.T) {
 		"10.40.2.7":               "the host host2 (shop)",
 		"10.40.2.8":               "reservation job on host2 (shop)",
 		"192.0.2.2":               "the host host2",
+		"198.18.0.1":              "the host host1",
+		"198.18.0.2":              "the host host2",
 		"198.51.100.7":            "name printer on host2",
 		"250.40.0.1":              "virtual-ip web on host1 (shop); virtual-ip db on host2 (shop)",
 		"192.175.48.200":          "the published ports of host1 (8080->web:80, 8081->web:80); the published ports of host3",

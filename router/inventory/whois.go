@@ -46,10 +46,15 @@ func (s *Service) Whois(ctx context.Context, scope Scope, addr netip.Addr) (repo
 	whois := report.Whois{Address: addr, Gaps: gaps}
 	known := report.KnownOwners(s.sources.Listing(), addr)
 
-	// No host answers for a static name, which has only its record.
 	for _, a := range answers {
-		id := a.HostID.String()
-		for _, o := range slices.Concat(a.Rows, ownersOn(known, id, report.OwnerName)) {
+		id, owners := a.HostID.String(), a.Rows
+		// A host behind NAT may advertise an address that is on none of its interfaces.
+		if len(owners) == 0 {
+			owners = ownersOn(known, id, report.OwnerHost)
+		}
+
+		// No host answers for a static name, which has only its record.
+		for _, o := range slices.Concat(owners, ownersOn(known, id, report.OwnerName)) {
 			o.Host, o.HostID = a.Host, id
 			whois.Owners = append(whois.Owners, o)
 		}
