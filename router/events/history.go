@@ -16,13 +16,8 @@ import (
 	"weft/router/meshquery"
 )
 
-const (
-	// maxClockError is the difference from which another host's clock counts as wrong. A smaller one may be the time
-	// that its answer has taken.
-	maxClockError = 2 * time.Second
-	// maxPosition is the length of the longest valid position.
-	maxPosition = 8 + 1 + 20
-)
+// maxPosition is the length of the longest valid position.
+const maxPosition = 8 + 1 + 20
 
 // History lists the events of all hosts.
 type History struct{ topic *meshquery.Topic[query, row] }
@@ -95,18 +90,9 @@ func merge(answers []meshquery.Answer[row]) []report.Event {
 		if len(a.Rows) == 0 {
 			continue
 		}
-		now := a.At.Round(0) // by the wall clock
-		clockError := a.Rows[0].Clock.Sub(now)
-		if clockError.Abs() < maxClockError {
-			clockError = 0
-		}
-
 		for _, r := range slices.Backward(a.Rows[1:]) {
 			e := report.Event{Code: r.Event.Code, Name: r.Event.Name, Detail: r.Event.Detail, Subject: r.Event.Subject}
-			// An event from the future would stay the latest. One from before year 0 could not be encoded.
-			age := max(0, now.Sub(r.Event.Time.Add(-clockError.Round(time.Second))))
-			e.Time = now.Add(-age)
-
+			e.Time = a.OwnTime(r.Event.Time, a.Rows[0].Clock)
 			if e.Subject == "" {
 				e.Host = a.Host
 			} else {

@@ -11,10 +11,11 @@ import (
 	"weft/api/report"
 )
 
-// deniedRow is one part of a host's report.Denied. The first row of an answer has Full and Problem.
+// deniedRow is one part of a host's report.Denied. The first row of an answer has Clock, Full and Problem.
 type deniedRow struct {
-	Full    bool   `json:"full,omitzero"`    // report.Denied.Incomplete
-	Problem string `json:"problem,omitzero"` // why the host cannot read its denials
+	Clock   time.Time `json:"clock,omitzero"`   // the host's current time
+	Full    bool      `json:"full,omitzero"`    // report.Denied.Incomplete
+	Problem string    `json:"problem,omitzero"` // why the host cannot read its denials
 
 	Audit *report.Audit `json:"audit,omitzero"`
 	// Label is the audit's label, split at its commas. In one piece, it could exceed the limit of a string.
@@ -42,7 +43,7 @@ func (s *Service) ownDenied(context.Context, noArgs) []deniedRow {
 		return []deniedRow{{Problem: err.Error()}}
 	}
 
-	rows := []deniedRow{{Full: denied.Incomplete}}
+	rows := []deniedRow{{Clock: time.Now(), Full: denied.Incomplete}}
 	for _, audit := range denied.Audits {
 		rows = append(rows, deniedRow{Audit: &audit, Label: strings.Split(audit.Label, ",")})
 		audit.Label = ""
@@ -53,7 +54,7 @@ func (s *Service) ownDenied(context.Context, noArgs) []deniedRow {
 	return rows
 }
 
-// listDenied merges the hosts' denials. The error says that this host's are missing.
+// listDenied merges the hosts' denials, with times by this host's clock. The error says that this host's are missing.
 func (s *Service) listDenied(ctx context.Context, scope Scope) (_ report.Denied, err error) {
 	answers, gaps := ask(ctx, s.denied, scope, noArgs{})
 	all := report.Denied{Connections: []report.Denial{}, Gaps: gaps}
@@ -69,10 +70,15 @@ func (s *Service) listDenied(ctx context.Context, scope Scope) (_ report.Denied,
 			case row.Audit != nil:
 				audit := *row.Audit
 				audit.Host, audit.HostID, audit.Label = a.Host, a.HostID.String(), strings.Join(row.Label, ",")
+				audit.Since, audit.Clients = a.OwnTime(audit.Since, a.Rows[0].Clock), slices.Clone(audit.Clients)
+				for i, client := range audit.Clients {
+					audit.Clients[i].Last = a.OwnTime(client.Last, a.Rows[0].Clock)
+				}
 				all.Audits = append(all.Audits, audit)
 			case row.Denial != nil:
 				denial := *row.Denial
 				denial.Host, denial.HostID = a.Host, a.HostID.String()
+				denial.Last = a.OwnTime(denial.Last, a.Rows[0].Clock)
 				all.Connections = append(all.Connections, denial)
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -307,6 +308,45 @@ func TestDenied(t *testing.T) {
 	if _, err := m.hosts[2].listDenied(t.Context(), AllHosts); err == nil {
 		t.Error("a host has hidden its own failure")
 	}
+}
+
+func TestDenialsFollowTheAskingHostsClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, now := newMesh(4), time.Now()
+		answerWith := func(h *fakeHost, clock, denied time.Time) {
+			meshquery.Register(h.queries, "denied", func(ctx context.Context, args noArgs) []deniedRow {
+				rows := h.ownDenied(ctx, args)
+				if !rows[0].Clock.Equal(now) {
+					t.Errorf("the answer has the clock %v", rows[0].Clock)
+				}
+				rows[0].Clock = clock
+				return rows
+			})
+			h.denied.Connections = []report.Denial{{Last: denied}}
+			h.denied.Audits = []report.Audit{{Since: denied, Clients: []report.AuditedClient{{Last: denied}}}}
+		}
+		fast, slow := now.Add(time.Hour), now.Add(-24*time.Hour)
+		answerWith(m.hosts[1], fast, fast.Add(-30*time.Second))
+		answerWith(m.hosts[2], slow, slow.Add(-10*time.Second))
+		answerWith(m.hosts[3], time.Time{}, now.Add(-20*time.Second)) // an answer without a clock
+
+		denied, _ := m.hosts[0].listDenied(t.Context(), AllHosts)
+		var got string
+		for _, d := range denied.Connections {
+			got += fmt.Sprintln("denial", d.Host, now.Sub(d.Last))
+		}
+		for _, a := range denied.Audits {
+			got += fmt.Sprintln("audit", a.Host, now.Sub(a.Since), now.Sub(a.Clients[0].Last))
+		}
+		wantText(t, got, `
+denial host3 10s
+denial host4 20s
+denial host2 30s
+audit host2 30s 30s
+audit host3 10s 10s
+audit host4 20s 20s
+`)
+	})
 }
 
 func TestWhois(t *testing.T) {

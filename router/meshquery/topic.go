@@ -22,6 +22,9 @@ const (
 	callTrips = 2
 	// maxRTT limits how far a slow or malicious host can extend the wait.
 	maxRTT = 2 * time.Second
+	// maxClockError is the difference from which another host's clock counts as wrong. A smaller one may be the time
+	// that its answer has taken.
+	maxClockError = 2 * time.Second
 
 	// unknownCall begins the error of a release that lacks the RPC or the topic.
 	unknownCall = "unknown call"
@@ -34,6 +37,18 @@ type Answer[Row any] struct {
 	Self   bool
 	At     time.Time // when it arrived
 	Rows   []Row     // must not be modified
+}
+
+// OwnTime converts a past time in the answer to this host's clock. clock is the other host's time when it answered, or
+// zero if the answer lacks that.
+func (a Answer[Row]) OwnTime(t, clock time.Time) time.Time {
+	now := a.At.Round(0) // by the wall clock
+	if clockError := clock.Sub(now); !clock.IsZero() && clockError.Abs() >= maxClockError {
+		t = t.Add(-clockError.Round(time.Second))
+	}
+
+	// A time in the future would stay the latest. One from before year 0 could not be encoded.
+	return now.Add(-max(0, now.Sub(t)))
 }
 
 // Topic is a query that every host answers with rows, given arguments of type Args.
