@@ -34,8 +34,10 @@ func (r *Recorder) restore(content []byte) {
 	isIntact := bytes.HasSuffix(content, []byte("\n"))
 	for line := range bytes.Lines(content) {
 		var e entry
-		// A power cut can leave zeros in place of earlier lines.
-		err := json.Unmarshal(bytes.TrimLeft(line, "\x00"), &e)
+		// A torn write can leave zeros or half a line before an event. No text looks like an event's start, because
+		// its quotes are escaped.
+		start := max(0, bytes.LastIndex(line, []byte(`{"seq":`)))
+		err := json.Unmarshal(line[start:], &e)
 		e.Time = e.Time.UTC()
 
 		// An absurd time could not be encoded again, and an absurd number would overflow.

@@ -26,7 +26,7 @@ const (
 	maxText = 250
 )
 
-// entry is an event as its host stores and sends it.
+// entry is an event as its host stores and sends it. Seq must stay first, because restore finds an entry by it.
 type entry struct {
 	Seq     uint64    `json:"seq"` // rises with each event, but may be reused if the file loses its end
 	Time    time.Time `json:"time"`

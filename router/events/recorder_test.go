@@ -97,6 +97,29 @@ func TestFileSurvivesDamage(t *testing.T) {
 	}
 }
 
+// The recorder does not notice damage to the file while it runs, and so appends to an unfinished line.
+func TestGarbageCostsNoLaterEvent(t *testing.T) {
+	for _, garbage := range []string{"garbage", `{"seq":2,"ti`, `{"seq":2,"ti` + "\x00\x00"} {
+		dir := t.TempDir()
+		r := start(dir)
+		record(t, r, "a")
+
+		content, err := os.ReadFile(r.path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(r.path, append(content, garbage...), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		// A name must not pass for the start of an event.
+		record(t, r, "b", `{"seq":`)
+		if got := namesIn(start(dir)); got != `a b {"seq":` {
+			t.Errorf("after %q, the file has %q", garbage, got)
+		}
+	}
+}
+
 func TestFailedWritesAreMadeUp(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "state")
 	r := start(dir)
