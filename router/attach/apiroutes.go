@@ -5,7 +5,6 @@ import (
 
 	"weft/api"
 	"weft/api/routerclient"
-	"weft/internal/event"
 )
 
 // Routes returns the API routes that attach and detach containers, and reserve addresses.
@@ -25,11 +24,5 @@ func (m *Manager) Routes() []api.Route {
 }
 
 func (m *Manager) postDetach(ctx context.Context, req routerclient.DetachRequest) (any, error) {
-	out, err := m.Detach(ctx, req.Container, req.Addrs)
-	if err != nil {
-		return nil, err
-	}
-	event.Of(event.ContainerDisconnect, req.Container, joinAddrs(out.Addresses)).Info(m.opts.Log,
-		"container detached", "container", req.Container, "addrs", out.Addresses)
-	return out, nil
+	return m.Detach(ctx, req.Container, req.Addrs)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/api/routerclient"
 	"weft/internal/event"
 )
 
@@ -39,6 +40,11 @@ func TestEventsOfAContainer(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	// The event has the container's name, even if the user has given its ID.
+	detach := routerclient.DetachRequest{Container: key[:4], Addrs: []string{"ip:10.32.0.2/12"}}
+	if _, err := h.postDetach(t.Context(), detach); err != nil {
+		t.Fatal(err)
+	}
 	if err := h.watcher.syncContainer(t.Context(), key); err != nil {
 		t.Fatal(err)
 	}
@@ -50,6 +56,7 @@ func TestEventsOfAContainer(t *testing.T) {
 		"rules-change c1 allows app:80 (was: open to all)",
 		"container-connect c1 now has 10.32.0.1 10.32.0.2; allows app:80",
 		"rules-change c1 open to all (was: allows app:80)",
+		"container-disconnect c1 10.32.0.2",
 		"container-stop c1",
 	}
 	if !slices.Equal(log.events, want) {
