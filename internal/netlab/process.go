@@ -33,6 +33,7 @@ type fileID struct{ dev, ino uint64 }
 type process struct {
 	pid, parent int
 	start       uint64 // clock ticks after boot; with pid it is unique
+	ofKernel    bool   // it is a kernel thread
 }
 
 // running lists the processes that marks selects, without this one and zombies.
@@ -50,7 +51,7 @@ func running(marks mark) ([]process, error) {
 			continue
 		}
 		p, alive := readProcess(pid)
-		if !alive {
+		if !alive || p.ofKernel {
 			continue
 		}
 		all = append(all, p)
@@ -79,7 +80,7 @@ func running(marks mark) ([]process, error) {
 func (m mark) on(pid int) bool {
 	proc := "/proc/" + strconv.Itoa(pid)
 	if m.env != "" {
-		// The file is unreadable if the process has exited, or is a kernel thread.
+		// The file is unreadable if the process has exited.
 		env, _ := os.ReadFile(proc + "/environ")
 		if bytes.Contains(append([]byte{0}, env...), []byte("\x00"+envMark+"="+m.env)) {
 			return true
@@ -130,7 +131,10 @@ func parseStat(pid int, stat string) (process, bool) {
 
 	parent, err1 := strconv.Atoi(fields[1])
 	start, err2 := strconv.ParseUint(fields[19], 10, 64)
-	return process{pid: pid, parent: parent, start: start}, err1 == nil && err2 == nil
+	flags, err3 := strconv.ParseUint(fields[6], 10, 64)
+	const kernelThread = 0x200000 // PF_KTHREAD
+	found := process{pid: pid, parent: parent, start: start, ofKernel: flags&kernelThread != 0}
+	return found, errors.Join(err1, err2, err3) == nil
 }
 
 func cutLast(s, sep string) (before, after string, found bool) {
@@ -186,8 +190,6 @@ func endProcesses(find func() ([]process, error), grace time.Duration) error {
 	start := time.Now()
 	sig := unix.SIGTERM
 	signaled := make(map[process]unix.Signal)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
 
 	for {
 		if time.Since(start) >= grace {
@@ -196,7 +198,7 @@ func endProcesses(find func() ([]process, error), grace time.Duration) error {
 
 		// A process loses its marks some time before it is gone, and until it
 		// is gone it may have children that a search has missed.
-		maps.DeleteFunc(signaled, func(p process, _ unix.Signal) bool { return !p.runs() })
+		forgetEnded(signaled)
 		found, err := find()
 		if err != nil {
 			return err
@@ -219,8 +221,25 @@ func endProcesses(find func() ([]process, error), grace time.Duration) error {
 			return err
 		}
 
-		<-tick.C
+		awaitEnd(signaled)
 	}
+}
+
+// awaitEnd waits until the processes have ended, but only briefly, because one may be frozen or may wait for a new
+// child. Watching them costs much less than another search through all of the machine's processes.
+func awaitEnd(signaled map[process]unix.Signal) {
+	const longest = 250 * time.Millisecond
+	tick := time.NewTicker(10 * time.Millisecond)
+	defer tick.Stop()
+
+	for start := time.Now(); len(signaled) > 0 && time.Since(start) < longest; {
+		<-tick.C
+		forgetEnded(signaled)
+	}
+}
+
+func forgetEnded(signaled map[process]unix.Signal) {
+	maps.DeleteFunc(signaled, func(p process, _ unix.Signal) bool { return !p.runs() })
 }
 
 // cgroupDirs lists the directories of a cgroup in all hierarchies.
