@@ -153,7 +153,7 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 	if out := do(t, h, "status", "dns"); strings.Contains(out, quiet.addr) || !strings.Contains(out, plain.addr) {
 		t.Errorf("names with --without-dns:\n%s", out)
 	}
-	if got, err := dig(h, quiet.fqdn()); err != nil || len(got) != 0 {
+	if got, err := addressesOf(h, quiet.fqdn(), time.Second); err != nil || len(got) != 0 {
 		t.Errorf("--without-dns: %s is %v (%v)", quiet.fqdn(), got, err)
 	}
 	do(t, h, "dns-add", "quiet")
