@@ -157,7 +157,7 @@ func TestHealing(t *testing.T) {
 // steady checks for the duration d that every host considers all of its peers alive.
 func steady(t *testing.T, d time.Duration, hs ...*netlab.Host) {
 	t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); {
+	repeatUntil(time.Now().Add(d), func() {
 		for _, h := range hs {
 			r, err := reportOf(h)
 			if err != nil {
@@ -169,5 +169,5 @@ func steady(t *testing.T, d time.Duration, hs ...*netlab.Host) {
 				}
 			}
 		}
-	}
+	})
 }

@@ -69,13 +69,13 @@ func TestPausedProcesses(t *testing.T) {
 					t.Logf("%s hides its names after %v", h.Name(), took.Round(time.Millisecond))
 				}
 			}
-			for time.Now().Before(end) {
+			repeatUntil(end, func() {
 				a.losesNoPing(t, b.addr, 1)
 				if len(stop.pids) == 1 {
 					// The router is not on the datapath.
 					a.losesNoPing(t, c.addr, 1)
 				}
-			}
+			})
 
 			for _, pid := range stop.pids {
 				if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {

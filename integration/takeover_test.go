@@ -51,9 +51,7 @@ func TestSuspendedHost(t *testing.T) {
 	}
 	do(t, hs[0], "attach", "ip:"+promised+"/12", "netns:"+rival.NetNSPath())
 	other := attachWorkload(t, hs[0], "other")
-	for time.Now().Before(slept) {
-		other.losesNoPing(t, promised, 1)
-	}
+	repeatUntil(slept, func() { other.losesNoPing(t, promised, 1) })
 
 	if err := lab.Cut(hs[0], suspended); err != nil {
 		t.Fatal(err)
