@@ -183,6 +183,8 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 }
 
 // Withdrawn names take no space in the next epoch, so names can be withdrawn even from a full oplog.
+//
+//weft:stage no-race
 func TestWithdrawFromAFullLog(t *testing.T) {
 	testenv.Slow(t)
 	m := quietMesh(t, secret.New())

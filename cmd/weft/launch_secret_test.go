@@ -61,6 +61,8 @@ func inUTF16(order binary.AppendByteOrder, text string) string {
 }
 
 // A password file yields the password that release 0.16.0 read from it, or is refused.
+//
+//weft:stage no-race
 func TestPasswordFileEncodings(t *testing.T) {
 	const (
 		anyHost    = iota

@@ -11,6 +11,8 @@ import (
 
 // Pods of other nodes come, go and change, and take each other's addresses. The result stays correct if only the
 // changes that affect it are compiled.
+//
+//weft:stage no-race
 func TestIgnoredChangesDoNotAlterTheResult(t *testing.T) {
 	ignored, compiled := 0, 0
 	for seed := range uint64(150) {
