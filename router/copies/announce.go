@@ -32,6 +32,11 @@ var (
 // noContainer stands for the containers of a home that has none. Release 0.17.0 knows a home only by its containers.
 const noContainer = "-"
 
+// homesMarker is a copy of no service. It says that the homes in the same oplog are current: it is written after them
+// and before other copies, and release 0.17.0 withdraws it after a rollback, which it cannot do with the homes. A
+// feature in the host's record would reach other hosts before the homes, and its copies would have none meanwhile.
+var homesMarker = payload.Copy{Service: "-", Container: noContainer}
+
 func (t *Tracker) ownHomes() (all []payload.Home) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -43,9 +48,11 @@ func (t *Tracker) ownHomes() (all []payload.Home) {
 	return all
 }
 
-func (t *Tracker) ownCopies() (all []payload.Copy) {
+func (t *Tracker) ownCopies() []payload.Copy {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
+	all := []payload.Copy{homesMarker}
 	for _, r := range t.records {
 		if !r.isAnnounced() {
 			continue
@@ -69,18 +76,20 @@ func (t *Tracker) ownCopies() (all []payload.Copy) {
 
 // copiesOf returns what another host has announced, by service.
 func (t *Tracker) copiesOf(st *mesh.State, host mesh.Host) map[string]hostCopy {
-	found := map[string]hostCopy{}
 	// A host that was downgraded cannot withdraw the entries of a later release.
-	hasHomes := host.Record.Has(mesh.FeatureHomes)
+	if !host.Record.Has(mesh.FeatureRelease017) {
+		return nil
+	}
+
+	found, entries := map[string]hostCopy{}, t.copies.All(st)[host.ID]
+	hasHomes := slices.Contains(entries, homesMarker)
 	if hasHomes {
 		for _, h := range t.homes.All(st)[host.ID] {
 			found[h.Service] = hostCopy{Home: h, host: host}
 		}
-	} else if !host.Record.Has(mesh.FeatureRelease017) {
-		return nil
 	}
 
-	for _, entry := range t.copies.All(st)[host.ID] {
+	for _, entry := range entries {
 		c, known := found[entry.Service]
 		if !known && hasHomes {
 			continue

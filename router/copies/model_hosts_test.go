@@ -69,7 +69,7 @@ func (h *host) join() {
 	h.w.must(err)
 
 	const featuresExtension = 16
-	features := binary.LittleEndian.AppendUint64(nil, uint64(mesh.FeatureRelease017|mesh.FeatureHomes))
+	features := binary.LittleEndian.AppendUint64(nil, uint64(mesh.FeatureRelease017))
 	record := mesh.Record{Nickname: h.name, Ext: []wire.TLV{{Type: featuresExtension, Value: features}}}
 	signer := oplogtest.New(h.w.outer, secret.New())
 	h.router = router{
