@@ -1,7 +1,10 @@
 package integration
 
 import (
+	"context"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -96,4 +99,43 @@ func secondCopy(t *testing.T, options netlab.HostOptions, compose string) {
 	second.save(t, "compose.override.yaml", "services: {db: {scale: 0}}")
 	on(t, second, compose+" up -d")
 	runsServices(t, second, "web")
+}
+
+// After a failover under the latest release, the outdated copy gets no name at any moment of its host's upgrade.
+func TestUpgradeKeepsCopySuperseded(t *testing.T) {
+	netlab.Require(t, "root", "current-docker", "git", "go")
+	hosts := newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1", "host2")
+	install(t, released(t, latestRelease), hosts...)
+	launchMesh(t, hosts)
+	hs := guideHosts(t, "shop", hosts...)
+	home, outdated := hs[0], hs[1]
+
+	home.save(t, "compose.override.yaml", "services: {db: {labels: {weft.copy: primary}}}")
+	for _, h := range []guideHost{outdated, home} {
+		h.save(t, "compose.yaml", statefulProject)
+		on(t, h, "mkdir data; docker compose up -d db")
+	}
+	current := strings.TrimSpace(docker(t, home.Host, "inspect", "-f",
+		"{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", "shop-db-1"))
+	resolves(t, outdated.Host, 30*time.Second, "db.weft.local", current)
+	upgrade(t, home.Host, "--resume")
+	resolves(t, home.Host, 30*time.Second, "db.weft.local", current)
+
+	watching, stop := context.WithCancel(t.Context())
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer stop()
+	watcher.Go(func() {
+		for ; watching.Err() == nil; time.Sleep(2 * time.Millisecond) {
+			if got, err := addressesOf(home.Host, "db.weft.local", 10*time.Second); !slices.Equal(got, []string{current}) {
+				t.Errorf("db resolves to %v (%v), want only %s", got, err, current)
+				return
+			}
+		}
+	})
+
+	upgrade(t, outdated.Host, "--resume")
+	waitPeers(t, hosts...)
+	answers(t, outdated, "shop/db +host2 +superseded", "weft", "status", "homes")
+	leavesBroken(outdated.Host, "mesh", "has no DNS name")
 }
