@@ -114,7 +114,8 @@ func (t *Tracker) newClaimLocked(container string) (payload.Home, error) {
 	isContested := r.HasState || r.Yielded || r.Rank > 0 || len(t.rivalsLocked(claim, competes)) > 0
 	if !isContested && !t.hasStateLocked(owner.Service) {
 		return payload.Home{}, api.BadRequest(
-			"omit it; if it has state anyway, label it weft.copy=primary first",
+			"if it mounts a directory that does not exist yet, restore that first; "+
+				"if it has other state, label it weft.copy=primary first; otherwise omit it",
 			"%s has no writable volume or directory, so its service needs no home", owner.Name)
 	}
 	return claim, nil
