@@ -6,7 +6,7 @@ var busyOperations = []busyOperation{
 	{
 		name:    "oplog",
 		rows:    []string{"Longest delay of a new name, %d oplog entries (ms)"},
-		usual:   350,
+		usual:   320,
 		rounds:  1,
 		prepare: announceBesideOplog,
 	},
