@@ -403,8 +403,15 @@ func (w *world) backUpOrRestore(h *host) {
 }
 
 func (w *world) replaceStateFile(h *host, file memoryStore) {
-	// A home without data would forget the copies that it supersedes.
-	if h == w.latest && h.data != current && !w.mayExceed() {
+	// A home without data would forget the copies that it supersedes. Any home would forget that an earlier claim has
+	// ended, and yield to it if a host that has missed the end tells it first.
+	isBehind := func(other *host) bool {
+		return slices.ContainsFunc(w.hosts, func(author *host) bool {
+			return author != h && len(other.logs[author.self.ID]) < len(h.logs[author.self.ID])
+		})
+	}
+	mayYield := h.data != current || slices.ContainsFunc(w.hosts, isBehind)
+	if h == w.latest && mayYield && !w.mayExceed() {
 		return
 	}
 
