@@ -94,6 +94,8 @@ func TestAllowBelongsToTheContainer(t *testing.T) {
 	holds(t, "reconnected", allowed(api, to), denied(other, to))
 
 	for _, offline := range []bool{false, true} {
+		// Until the router has inspected a container that has just joined, it calls it by its ID.
+		says(t, h, 30*time.Second, []string{"report", "-f", "{{range .Attachments}}<{{.Name}}>{{end}}"}, "<db>")
 		if offline {
 			killRouter(t, h)
 		}
