@@ -95,7 +95,7 @@ func TestNetworksByName(t *testing.T) {
 	})
 }
 
-// While a member runs an earlier release, networks without a subnet get the default one, as on that host.
+// A network to which 0.2.0 gave the default subnet keeps it after the upgrade, and a new network gets its own.
 //
 //weft:stage variants
 func TestNetworksByNameInUpgrade(t *testing.T) {
@@ -104,7 +104,7 @@ func TestNetworksByNameInUpgrade(t *testing.T) {
 	old := released(t, release020)
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1", "host2")
-	install(t, old, hs[1])
+	install(t, old, hs...)
 	for _, h := range withNetwork(t, hs) {
 		createNetwork(t, h, "prod")
 	}
@@ -112,7 +112,7 @@ func TestNetworksByNameInUpgrade(t *testing.T) {
 	db, usual := serveOn(t, hs[1], "prod", "db")
 	app.fetches(t, db)
 
-	upgrade(t, hs[1])
+	upgradeTogether(t, hs...)
 	doctorReports(t, hs[1], "the networks prod, weft share the subnet")
 	for _, h := range hs {
 		leavesBroken(h, "mesh", "the networks prod, weft share the subnet")
