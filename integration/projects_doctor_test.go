@@ -40,6 +40,18 @@ func (l *projectLab) verdictChecks() (checks []func() error) {
 	return checks
 }
 
+// dueVerdictChecks returns this step's share of verdictChecks. For each of them, doctor asks every host who owns the
+// two addresses, so all together would take most of the test's time.
+func (l *projectLab) dueVerdictChecks() (due []func() error) {
+	const stepsPerCycle = 7 // odd, so that each step has both IP versions
+	for i, check := range l.verdictChecks() {
+		if i%stepsPerCycle == l.steps%stepsPerCycle {
+			due = append(due, check)
+		}
+	}
+	return due
+}
+
 // askDoctor uses the API, because a process for each path would be too slow.
 func askDoctor(h *netlab.Host, from, to netip.Addr) (d diagnosis, err error) {
 	dial := func(context.Context, string, string) (c net.Conn, err error) {

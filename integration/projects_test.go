@@ -109,6 +109,7 @@ type projectLab struct {
 	file     string
 	subnets  map[string]netip.Prefix // by network, as first assigned
 	renamed  []string                // all names that `docker rename` has given
+	steps    int
 	tried    int
 	flows    *openFlows
 	static   int // how many addresses were reused as static IPs, or in a recovery
@@ -171,6 +172,7 @@ func (l *projectLab) step(what string, operation func()) {
 	defer stop()
 
 	l.t.Log(what)
+	l.steps++
 	operation()
 	l.readDocker()
 	l.followFlows()
