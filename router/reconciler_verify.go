@@ -2,8 +2,10 @@ package router
 
 import (
 	"fmt"
+	"net/netip"
 	"os"
 	"reflect"
+	"slices"
 	"time"
 
 	"weft/router/core"
@@ -52,5 +54,11 @@ func (v *view) outcome(other *view) []any {
 	in.Local, in.RecentlyReleased, in.GraceOver, in.Exposed = of.Local, of.RecentlyReleased, of.GraceOver, of.Exposed
 	in.Policy, in.IPv6, in.Access, in.Routes = of.Policy, of.IPv6, of.Access, of.Routes
 	p := plan.Make(in, v.meshPlan)
-	return []any{p.Host, p.Peers, p.Clients.Peers, v.LostAllocs, v.Directory.Networks, v.Folded.Claims, len(v.members)}
+
+	// A client's remembered endpoint changes without a cause. Only a new device needs it, and gets a full pass.
+	clients := slices.Clone(p.Clients.Peers)
+	for i := range clients {
+		clients[i].Endpoint, clients[i].Keepalive = netip.AddrPort{}, 0
+	}
+	return []any{p.Host, p.Peers, clients, v.LostAllocs, v.Directory.Networks, v.Folded.Claims, len(v.members)}
 }
