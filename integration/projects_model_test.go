@@ -55,6 +55,7 @@ func (r *replica) hasName(name, network string) bool {
 // world is the state between two operations.
 type world struct {
 	replicas []*replica
+	dormant  []*replica        // the containers of a dead host
 	allow    map[string]string // the source that `weft attach --allow SOURCE:80` has set, by replica.slot
 	away     *netlab.Host      // dead or partitioned; nil if there is none
 	home     *netlab.Host      // of the service store
@@ -79,6 +80,17 @@ func (w world) named(from *netlab.Host, name, network string) (found []*replica)
 	return found
 }
 
+// isWithheld reports whether a short name omits a container on a network, because that belongs to another project, and
+// the network of the client's own project has the name. A container that has joined that network is not omitted.
+func (w world) isWithheld(from, r *replica, name, network string) bool {
+	own := networkOf(from.project)
+	if _, onOwn := from.addrs[own]; !onOwn || network == own || r.project == "" || r.project == from.project {
+		return false
+	}
+	hasNameOnOwn := func(r *replica) bool { return r.hasName(name, own) }
+	return !hasNameOnOwn(r) && slices.ContainsFunc(slices.Concat(w.replicas, w.dormant), hasNameOnOwn)
+}
+
 // resolve returns the addresses that NAME or NAME.NETWORK stands for in a container, sorted. Each container has one, on
 // the first network in Docker's order, which is by name here.
 func (w world) resolve(from *replica, query string, ipv6 bool) (addrs []string) {
@@ -87,7 +99,8 @@ func (w world) resolve(from *replica, query string, ipv6 bool) (addrs []string) 
 	for _, network := range slices.Sorted(maps.Keys(from.addrs)) {
 		counts := only == network || (only == "" && w.counts(from, name, network))
 		for _, r := range w.named(from.host, name, network) {
-			if counts && !seen[r] {
+			withheld := only == "" && w.isWithheld(from, r, name, network)
+			if counts && !withheld && !seen[r] {
 				seen[r] = true
 				addrs = append(addrs, r.addr(network, ipv6).String())
 			}
@@ -111,7 +124,9 @@ func (w world) counts(from *replica, name, network string) bool {
 // them, or the network is the project's. If no container of the project has the name, those on its network stand in.
 func (w world) fit(from *replica, name, network string) int {
 	others := func(network string) []*replica {
-		return slices.DeleteFunc(w.named(from.host, name, network), func(r *replica) bool { return r.id == from.id })
+		return slices.DeleteFunc(w.named(from.host, name, network), func(r *replica) bool {
+			return r.id == from.id || w.isWithheld(from, r, name, network)
+		})
 	}
 	isMember := func(r *replica) bool { return r.project != "" && r.project == from.project }
 	isStranger := func(r *replica) bool { return !isMember(r) }

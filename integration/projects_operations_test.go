@@ -274,6 +274,7 @@ func (l *projectLab) killHost() {
 	l.step("kill "+h.Name(), func() {
 		l.must(h.Kill())
 		l.away, l.dead = h, h
+		l.dormant = slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool { return r.host != h })
 	})
 
 	l.failOver()
@@ -286,7 +287,7 @@ func (l *projectLab) killHost() {
 	l.step("boot "+h.Name(), func() {
 		do(l.t, h, "launch", "--resume")
 		l.must(h.StartDocker())
-		l.away, l.dead = nil, nil
+		l.away, l.dead, l.dormant = nil, nil, nil
 	})
 	l.requireServices(before)
 	l.removeOutdatedStore()

@@ -176,7 +176,8 @@ func (l *projectLab) step(what string, operation func()) {
 	operation()
 	l.readDocker()
 	l.followFlows()
-	took := eventually(l.t, time.Minute, "after "+what, l.compare)
+	// A project's network keeps a removed container's name from other projects for up to 80 s.
+	took := eventually(l.t, 90*time.Second, "after "+what, l.compare)
 
 	breaches, tried := stop()
 	l.tried += tried
